@@ -34,6 +34,9 @@ pub struct Timing {
     pub election_ms_max: u64,
     /// How long a device with an open stream counts as online after its last activity.
     pub presence_ms: u64,
+    /// Minimum time between two rounds of the event loop (group commit). Work that arrives meanwhile shares log syncs
+    /// and packets. At most one tick.
+    pub batch_ms: u64,
 }
 
 impl Default for Timing {
@@ -44,6 +47,7 @@ impl Default for Timing {
             election_ms_min: 300,
             election_ms_max: 600,
             presence_ms: 10_000,
+            batch_ms: 0,
         }
     }
 }
@@ -427,6 +431,12 @@ impl Timing {
         let (tick, heartbeat) = (self.tick_ms, self.heartbeat_ms);
         let (min, max) = (self.election_ms_min, self.election_ms_max);
         require((1..=1000).contains(&tick), "timing.tick_ms", tick, "between 1 and 1000")?;
+        require(
+            self.batch_ms <= tick,
+            "timing.batch_ms",
+            self.batch_ms,
+            "at most one tick",
+        )?;
         require(heartbeat >= tick, "timing.heartbeat_ms", heartbeat, "at least one tick")?;
         let remedy = "at least two heartbeats";
         require(min >= 2 * heartbeat, "timing.election_ms_min", min, remedy)?;

@@ -76,7 +76,12 @@ pub async fn run(config: NodeConfig, deps: NodeDeps, mut inbox: Inbox) -> Result
         node.replicas.check_version(id)?;
     }
     node.peers.announce_versions();
+    let batch_interval = Duration::from_millis(node.config.timing.batch_ms);
+    let mut next_round = Duration::ZERO;
     loop {
+        if clock.now() < next_round {
+            clock.sleep_until(next_round).await;
+        }
         let wake = node.wake_at();
         tokio::select! {
             biased;
@@ -85,6 +90,7 @@ pub async fn run(config: NodeConfig, deps: NodeDeps, mut inbox: Inbox) -> Result
             Some(call) = inbox.calls.recv() => node.receive(call, &inbox),
             () = clock.sleep_until(wake) => {}
         }
+        next_round = clock.now() + batch_interval;
         for _ in 0..PEER_BATCHES_MAX {
             let Ok(message) = inbox.peers.try_recv() else { break };
             node.on_peer_event(message)?;

@@ -345,6 +345,7 @@ fn config(
         (timing.tick_ms, timing.heartbeat_ms) = ((min / 30).clamp(1, 1000), min / 6);
         (timing.election_ms_min, timing.election_ms_max) = (min, 2 * min);
     }
+    config.timing.batch_ms = settings.batch_interval.map_or(0, |it| it.as_millis());
     if settings.small_log == Some(true) {
         let retention = &mut config.retention;
         (retention.checkpoint_every, retention.keep_behind) = (25, 15);

@@ -26,6 +26,9 @@ use crate::{
 /// Deliveries read at once.
 const READ_MAX: usize = 32;
 
+/// Heartbeats after a stream's first are sent at multiples of this, so that they share a linearizable read and packets.
+const HEARTBEAT_SLOT: Duration = Duration::from_millis(250);
+
 /// Slots reserved in each queue for the final error.
 const RESERVED: usize = 1;
 
@@ -282,6 +285,8 @@ impl Streams {
     /// followed by [`Streams::send_heartbeat`].
     pub(crate) fn heartbeats_due(&mut self, now: Duration) -> Vec<(DeviceKey, u64)> {
         let mut due = Vec::new();
+        let slots = (now + self.heartbeat).div_duration_f64(HEARTBEAT_SLOT);
+        let next = HEARTBEAT_SLOT.mul_f64(slots.round());
         while let Some(&(at, device)) = self.heartbeats.first()
             && at <= now
         {
@@ -293,7 +298,7 @@ impl Streams {
                 self.remove(device);
                 continue;
             }
-            stream.heartbeat_at = now + self.heartbeat;
+            stream.heartbeat_at = next;
             self.heartbeats.insert((stream.heartbeat_at, device));
             // Allow one pending heartbeat per stream. Without a majority they would pile up.
             if !std::mem::replace(&mut stream.heartbeat_pending, true) {

@@ -52,6 +52,10 @@ pub struct MessagingEntry {
     /// six heartbeats in it. Defaults to 300ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub election_timeout: Option<HumanDuration>,
+    /// messaging: minimum time between two rounds of a node's event loop (group commit). It saves log syncs and packets
+    /// under load, and adds up to this much latency at each hop. At most a 30th of `election_timeout`. Defaults to 0s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch_interval: Option<HumanDuration>,
     /// messaging: whether a shard switches irreversibly to protocol version 2 once all its nodes support it. Defaults
     /// to true.
     #[serde(default, skip_serializing_if = "Option::is_none")]

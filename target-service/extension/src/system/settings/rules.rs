@@ -72,6 +72,14 @@ pub(super) fn validate(
             || format!("`{timeout}` is out of range; use 50ms to 60s"),
         );
     }
+    if let Some(interval) = system.batch_interval {
+        let max = system.election_timeout.map_or(300, |it| it.as_millis()) / 30;
+        findings.check(
+            interval.as_millis() <= max.min(1000),
+            &format!("{path}.batch_interval"),
+            || format!("`{interval}` is too long; use at most a 30th of `election_timeout`, and at most 1s"),
+        );
+    }
     if let Some(percent) = system.message_fault_percent {
         findings.check(percent <= 100, &format!("{path}.message_fault_percent"), || {
             format!("`{percent}` is out of range; use 0 to 100")
