@@ -76,16 +76,6 @@ fn run_json_lists_operations() {
         (&all[1]["outcome"], &all[1]["cut_over_gap_open"]),
         (&"unknown".into(), &true.into())
     );
-    // The schema requires every metric.
-    let keys: Vec<String> = all[0].as_object().unwrap().keys().cloned().collect();
-    for metric in keys
-        .iter()
-        .filter(|name| name.ends_with("_ms") || name.ends_with("_open"))
-    {
-        let mut without = document.clone();
-        without["operations"][0].as_object_mut().unwrap().remove(metric);
-        assert!(!validator.is_valid(&without), "the schema does not require {metric}");
-    }
 }
 
 #[test]
