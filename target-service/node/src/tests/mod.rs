@@ -76,6 +76,33 @@ async fn messages_are_stored_and_delivered_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn batch_interval_limits_the_rounds_of_the_event_loop() {
+    for (batch_ms, expected) in [(0, 200..usize::MAX), (10, 1..50)] {
+        let cluster = Cluster::start(3, 1, |config| config.timing.batch_ms = batch_ms);
+        let (a, b) = cluster.two_users().await;
+        let leader = cluster.leader(0).await;
+        let (follower, rounds) = (leader % 3 + 1, Arc::new(Mutex::new(BTreeSet::new())));
+        let (seen, clock) = (rounds.clone(), cluster.clock.clone());
+        *cluster.network.filter.lock().unwrap() = Some(Box::new(move |from, to, messages| {
+            seen.lock()
+                .unwrap()
+                .extend(((from, to) == (leader, follower)).then(|| clock.now()));
+            messages
+        }));
+        let mut sends = Vec::new();
+        for id in 1..=200 {
+            sends.push(cluster.handle(leader).spawn(a.message(&b, id)));
+            cluster.clock.sleep(Duration::from_millis(1)).await;
+        }
+        for send in sends {
+            send.await.unwrap().unwrap();
+        }
+        let rounds = rounds.lock().unwrap().len();
+        assert!(expected.contains(&rounds), "{rounds} rounds with {batch_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn open_stream_resumes_after_backpressure() {
     let cluster = Cluster::start(3, 2, |_| {});
     let (a, b) = cluster.two_users().await;
