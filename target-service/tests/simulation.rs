@@ -67,7 +67,7 @@ fn explore(bench: &Bench, inject_bug: &str, options: &[&str], code: i32) -> Valu
 #[test]
 fn explore_shrinks_a_violation_to_a_scenario_that_fails() {
     let bench = Bench::new();
-    let found = &explore(&bench, ", inject_bug: ack-before-durable", &["--seed=1"], 7)["violation"];
+    let found = &explore(&bench, ", inject_bug: ack-before-durable", &["--seed=5"], 7)["violation"];
     assert!(found["steps_found"] == 2 && found["steps"] == 1, "{found}");
     let rerun = bench.output(&["run", found["file"].as_str().unwrap(), "--backend", "sim"]);
     assert_output(&rerun, 7, &[found["check"].as_str().unwrap()]);

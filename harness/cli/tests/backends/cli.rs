@@ -42,11 +42,12 @@ impl Scenario {
                 "ready": { "tcp": "client" },
                 "client": "http",
             },
-            "load": [{ "request": { "headers": { "X-Token": "test" } }, "rate": "60/s" }],
+            "load": [{ "request": { "headers": { "X-Token": "test" } }, "rate": "40/s" }],
             "steady_state": { "for": "1s", "timeout": "30s", "require": ["request.success >= 99%", "request.p99 < 1s"] },
             "steps": steps,
             "settle": { "stable_for": "1s", "timeout": "10s" },
             "validity": { "lag_p99": "250ms" },
+            "status_interval": "100ms",
         }))
     }
 

@@ -15,7 +15,7 @@ pub(super) fn terminal_shows_phase_and_active_faults() {
         ws_ypixel: 0,
     };
     let terminal = openpty(Some(&size), None).expect("a terminal");
-    let yaml = single_node().replace("kill: all, heal_after: 500ms", "freeze: all, heal_after: 2s");
+    let yaml = single_node().replace("kill: all, heal_after: 1500ms", "freeze: all, heal_after: 2s");
     let mut command = bench.command(&yaml, &[]);
     command
         .env("TERM", "xterm")

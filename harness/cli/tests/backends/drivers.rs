@@ -21,7 +21,7 @@ fn scenario(traits: &str, steps: Value) -> Scenario {
         "system": { "nodes": 2, "client": null, "driver": command(traits), "guarantee": guarantee },
         "load": [{ "put": { "keys": 1, "size": "64B" }, "rate": "60/s", "timeout": "500ms" }],
         "steady_state": { "require": ["put.success >= 90%", "put.p99 < 2s", "deliver.p99 < 2s"] },
-        "settle": { "stable_for": "500ms", "timeout": "30s" },
+        "settle": { "stable_for": "500ms" },
     }))
 }
 

@@ -23,8 +23,8 @@ use tokio::{runtime::Runtime, sync::Semaphore};
 /// The argument that runs one test in the current process.
 const RUN: &str = "--run-here";
 const ATTEMPTS: u32 = 3;
-/// A test that only waits takes one share.
-const SHARES_PER_PROCESSOR: usize = 5;
+/// A test that only waits takes one share. Its run uses up to a quarter of a processor.
+const SHARES_PER_PROCESSOR: usize = 3;
 /// The disk and the Docker engine do not grow with the processors.
 const PROCESSORS_MAX: usize = 4;
 
@@ -53,8 +53,7 @@ pub(crate) enum Need {
 impl Need {
     fn shares(self) -> u32 {
         match self {
-            Self::Processor => 3,
-            Self::Docker | Self::RedisImage | Self::Compose => 2,
+            Self::Processor | Self::Compose => 2,
             _ => 1,
         }
     }

@@ -34,7 +34,7 @@ status_interval: 100ms
 
 /// Returns [`small`] with a single node that is killed once, for tests in which the system does not matter.
 pub(crate) fn single_node() -> String {
-    small("  - { at: 0s, kill: all, heal_after: 500ms }").replace("nodes: 3, shards: 2", "nodes: 1, shards: 1")
+    small("  - { at: 0s, kill: all, heal_after: 1500ms }").replace("nodes: 3, shards: 2", "nodes: 1, shards: 1")
 }
 
 /// A temporary directory for a scenario and the CLI's state.
