@@ -354,6 +354,7 @@ async fn clients_use_local_gateway_until_it_stops_and_sessions_are_shared() {
     let delivery = bob.next_delivery().await.unwrap();
     assert_eq!((delivery.sender, &delivery.body[..]), (ann.user, &b"hello"[..]));
     bob.acknowledge(delivery.sequence).await;
+    assert_eq!(ann.next_delivery().await.unwrap().body, delivery.body);
 
     rig.until("each gateway's registry knows both sessions", async |rig| {
         let (a, b) = (rig.gateway("a").await, rig.gateway("b").await);
