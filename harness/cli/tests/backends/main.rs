@@ -65,8 +65,8 @@ fn tests() -> Vec<Test> {
         )+};
     }
     add!([Docker], external: container_is_restored_after_faults);
-    add!([Docker, Processor], images: chat_and_controller_start_and_serve);
-    add!([Etcd, Processor], etcd:
+    add!([Docker], images: chat_and_controller_start_and_serve);
+    add!([Etcd], etcd:
         replaces_a_member_although_the_leader_is_killed,
         keeps_acked_writes_over_kill_and_isolation,
         operations_are_confirmed_by_the_nodes);
@@ -76,7 +76,7 @@ fn tests() -> Vec<Test> {
     add!([Compose], compose:
         shipped_project_takes_faults_and_is_removed,
         listed_services_start_and_are_restarted_after_kills);
-    add!([Etcd, Fuse, Processor], etcd: keeps_acked_writes_over_power_loss);
+    add!([Etcd, Fuse], etcd: keeps_acked_writes_over_power_loss);
     add!([RedisImage], attached: fault_that_something_else_ends_is_inconclusive, project_confines_and_admits_one_run);
     add!([Docker, Processor], drills: chat_recovers_in_containers);
     add!([Processor], drills: kill_leader_example_passes);

@@ -36,7 +36,7 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 /// What a test needs from the host.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Need {
-    /// Much of a processor, as a cluster of the chat service or of etcd does.
+    /// A whole processor, as a cluster of the chat service does.
     Processor,
     Docker,
     RedisImage,
@@ -53,7 +53,8 @@ pub(crate) enum Need {
 impl Need {
     fn shares(self) -> u32 {
         match self {
-            Self::Processor | Self::Compose => 2,
+            Self::Processor => 4,
+            Self::Compose | Self::Etcd => 2,
             _ => 1,
         }
     }
@@ -164,6 +165,8 @@ pub(crate) fn main(tests: Vec<Test>) -> ExitCode {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let all = SHARES_PER_PROCESSOR * processors.min(PROCESSORS_MAX);
     let (shares, all) = (Arc::new(Semaphore::new(all)), u32::try_from(all).unwrap());
+    // Otherwise the first tests would wait for this and lose their place.
+    LazyLock::force(&RUNTIME);
     let mut missing = BTreeMap::new();
     let trials = tests.into_iter().map(|Test { name, needs, .. }| {
         let mut reasons = needs
@@ -177,7 +180,7 @@ pub(crate) fn main(tests: Vec<Test>) -> ExitCode {
                 None => trial.with_kind(kind).with_ignored_flag(true),
             };
         }
-        let own = needs.iter().map(|need| need.shares()).max().unwrap_or(1);
+        let own = needs.iter().map(|need| need.shares()).max().unwrap_or(1).min(all);
         let (shares, captures) = (Arc::clone(&shares), !arguments.nocapture);
         Trial::test(name.clone(), move || supervise(&name, &shares, [own, all], captures))
     });
