@@ -82,7 +82,7 @@ fn tests() -> Vec<Test> {
     add!([Processor], drills: kill_leader_example_passes);
     add!([Processor], telemetry: run_joins_the_callers_trace_and_export_repeats_its_spans);
     for persists in [false, true] {
-        add!([Redis], drills(persists): redis_example_keeps_acked_writes_only_with_aof);
+        add!([Redis, Processor], drills(persists): redis_example_keeps_acked_writes_only_with_aof);
         add!([Compose], user_data(persists): compose_changes_existing_resources_only_with_opt_in);
     }
     add!([Docker], residue: next_start_sweeps_after_kill_at_any_time, guard_cleans_up_without_sweep);

@@ -36,7 +36,7 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 /// What a test needs from the host.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Need {
-    /// A whole processor, as a cluster of the chat service does.
+    /// A whole processor, as a cluster of the chat service or a high rate does.
     Processor,
     Docker,
     RedisImage,
