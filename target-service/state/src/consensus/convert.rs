@@ -5,6 +5,7 @@
 
 use firedrill_proto::chat::v1 as wire;
 use prost::Message as _;
+use protobuf::Message as _;
 use raft::eraftpb;
 
 /// Upper bound on valid indices and terms.
@@ -43,24 +44,17 @@ pub fn entry_to_wire(entry: &eraftpb::Entry) -> Result<wire::LogEntry, Malformed
     use eraftpb::EntryType::{EntryConfChange, EntryConfChangeV2, EntryNormal};
     let (kind, data) = match entry.get_entry_type() {
         EntryNormal => (wire::EntryKind::Normal, entry.data.clone()),
-        EntryConfChange => {
-            let change: eraftpb::ConfChange = parse_local(&entry.data)?;
-            let steps = vec![step_to_wire(change.get_change_type(), change.node_id)];
-            let change = wire::ConfigChange {
-                transition: 0,
-                steps,
-                context: change.context,
-            };
-            (wire::EntryKind::ConfigChange, change.encode_to_vec().into())
-        }
+        EntryConfChange => return malformed("legacy membership change, which is never proposed", entry.index),
         EntryConfChangeV2 => {
-            let change: eraftpb::ConfChangeV2 = parse_local(&entry.data)?;
-            let steps = change.changes.iter();
+            let change = eraftpb::ConfChangeV2::parse_from_bytes(&entry.data);
+            let change = change.or_else(|error| malformed("undecodable local membership change", error))?;
+            let steps = change.changes.iter().map(|one| wire::ConfigChangeStep {
+                kind: one.get_change_type() as u32,
+                node: one.node_id,
+            });
             let change = wire::ConfigChange {
                 transition: change.transition as u32,
-                steps: steps
-                    .map(|one| step_to_wire(one.get_change_type(), one.node_id))
-                    .collect(),
+                steps: steps.collect(),
                 context: change.context,
             };
             (wire::EntryKind::ConfigChangeV2, change.encode_to_vec().into())
@@ -88,22 +82,11 @@ pub fn entry_from_wire(entry: wire::LogEntry) -> Result<eraftpb::Entry, Malforme
     }
     let (kind, data) = match entry.kind() {
         wire::EntryKind::Normal => (eraftpb::EntryType::EntryNormal, entry.data),
-        wire::EntryKind::ConfigChange => {
-            let change = config_change(&entry.data)?;
-            let [step] = &change.steps[..] else {
-                return malformed("invalid step count in a simple membership change", change.steps.len());
-            };
-            let change = eraftpb::ConfChange {
-                change_type: step_from_wire(step)?,
-                node_id: step.node,
-                context: change.context,
-                ..Default::default()
-            };
-            (eraftpb::EntryType::EntryConfChange, encode_for_raft(&change)?)
-        }
         wire::EntryKind::ConfigChangeV2 => {
             let change = change_v2(config_change(&entry.data)?)?;
-            (eraftpb::EntryType::EntryConfChangeV2, encode_for_raft(&change)?)
+            let data = change.write_to_bytes();
+            let data = data.or_else(|error| malformed("unencodable membership change", error))?;
+            (eraftpb::EntryType::EntryConfChangeV2, data.into())
         }
         wire::EntryKind::Unspecified => return malformed("unknown entry kind", entry.kind),
     };
@@ -122,12 +105,8 @@ pub fn entry_from_wire(entry: wire::LogEntry) -> Result<eraftpb::Entry, Malforme
 /// # Errors
 /// Fails if the change is invalid.
 pub fn membership(entry: &wire::LogEntry) -> Result<Option<eraftpb::ConfChangeV2>, Malformed> {
-    match entry.kind() {
-        wire::EntryKind::ConfigChange | wire::EntryKind::ConfigChangeV2 => {
-            Ok(Some(change_v2(config_change(&entry.data)?)?))
-        }
-        _ => Ok(None),
-    }
+    let is_change = entry.kind() == wire::EntryKind::ConfigChangeV2;
+    is_change.then(|| change_v2(config_change(&entry.data)?)).transpose()
 }
 
 fn config_change(data: &[u8]) -> Result<wire::ConfigChange, Malformed> {
@@ -162,13 +141,6 @@ fn change_v2(change: wire::ConfigChange) -> Result<eraftpb::ConfChangeV2, Malfor
     })
 }
 
-fn step_to_wire(kind: eraftpb::ConfChangeType, node: u64) -> wire::ConfigChangeStep {
-    wire::ConfigChangeStep {
-        kind: kind as u32,
-        node,
-    }
-}
-
 fn step_from_wire(step: &wire::ConfigChangeStep) -> Result<eraftpb::ConfChangeType, Malformed> {
     use eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
     if step.node == 0 {
@@ -179,22 +151,6 @@ fn step_from_wire(step: &wire::ConfigChangeStep) -> Result<eraftpb::ConfChangeTy
         1 => Ok(RemoveNode),
         2 => Ok(AddLearnerNode),
         other => malformed("unknown membership change kind", other),
-    }
-}
-
-/// Parses what `raft` itself wrote on this node.
-fn parse_local<M: protobuf::Message>(data: &[u8]) -> Result<M, Malformed> {
-    let mut message = M::new();
-    match message.merge_from_bytes(data) {
-        Ok(()) => Ok(message),
-        Err(error) => malformed("undecodable local membership change", error),
-    }
-}
-
-fn encode_for_raft(change: &impl protobuf::Message) -> Result<bytes::Bytes, Malformed> {
-    match change.write_to_bytes() {
-        Ok(bytes) => Ok(bytes.into()),
-        Err(error) => malformed("unencodable membership change", error),
     }
 }
 

@@ -46,7 +46,7 @@ impl Change {
 /// Returns whether an entry is a membership change.
 #[must_use]
 pub fn changes_members(entry: &LogEntry) -> bool {
-    matches!(entry.kind(), EntryKind::ConfigChange | EntryKind::ConfigChangeV2)
+    entry.kind() == EntryKind::ConfigChangeV2
 }
 
 /// Returns the placement map version that a change is tagged with.

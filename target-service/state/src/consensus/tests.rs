@@ -155,29 +155,20 @@ fn fast_campaign_skips_timeout_and_lease() {
 }
 
 #[test]
-fn leadership_transfers_to_requested_node() {
-    let mut group = Group::new(3);
-    let none = BTreeSet::new();
-    group.propose(1);
-    let old = group.leader();
-    let to = 1 + old % 3;
-    assert_eq!(
-        group.rig(to).replica.transfer(old, &none),
-        Err(TransferError::NotLeader)
-    );
-    assert_eq!(group.rig(old).replica.transfer(9, &none), Err(TransferError::NoVoter));
-    assert_eq!(group.rig(old).replica.transfer(to, &none), Ok(to));
-    group.settle();
-    assert!(group.rig(to).replica.is_leader());
-}
-
-#[test]
 fn transfer_rejects_lagging_or_unresponsive_target() {
     let none = BTreeSet::new();
     let mut group = Group::new(3);
     group.propose(1);
     let leader = group.leader();
     let (lagging, other) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    assert_eq!(
+        group.rig(other).replica.transfer(leader, &none),
+        Err(TransferError::NotLeader)
+    );
+    assert_eq!(
+        group.rig(leader).replica.transfer(9, &none),
+        Err(TransferError::NoVoter)
+    );
     group.partitioned = vec![lagging];
     group.propose(150);
     let behind = group.rig(leader).replica.transfer(lagging, &none);
@@ -197,6 +188,8 @@ fn transfer_rejects_lagging_or_unresponsive_target() {
     );
     // A leader that must step down picks a lagging voter if there is no other.
     assert_eq!(group.rig(leader).replica.transfer(0, &avoid), Ok(lagging));
+    group.rig(leader).replica.abort_transfer();
+    assert_eq!(group.rig(leader).replica.transfer(other, &none), Ok(other));
     group.rig(leader).replica.abort_transfer();
     assert_eq!(group.rig(leader).replica.transfer(0, &none), Ok(other));
     group.settle();

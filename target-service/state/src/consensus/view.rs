@@ -83,14 +83,9 @@ impl Replica {
     /// Returns all members in id order: the voters of both halves of a joint configuration, and learners.
     #[must_use]
     pub fn all_members(&self) -> Vec<u64> {
-        self.raw
-            .raft
-            .prs()
-            .iter()
-            .map(|(id, _)| *id)
-            .collect::<std::collections::BTreeSet<_>>()
-            .into_iter()
-            .collect()
+        let mut members: Vec<u64> = self.raw.raft.prs().iter().map(|(id, _)| *id).collect();
+        members.sort_unstable();
+        members
     }
 
     /// Returns whether a leader transfer is in progress.

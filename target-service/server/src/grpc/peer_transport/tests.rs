@@ -1,368 +1,239 @@
 //! Tests of the transport over real sockets, with peers that start, die and go silent.
 
-use std::{collections::BTreeSet, sync::Mutex};
+use std::net::TcpListener;
 
 use chat_node::{Identity, Protocols};
 use chat_state::env::SimDisk;
-use firedrill_proto::chat::v1::{PeerFrame, ShutdownNotice, peer_message::Message};
-use tokio::{
-    net::TcpListener,
-    sync::{mpsc, oneshot},
-};
+use firedrill_proto::chat::v1::PeerFrame;
+use tokio::{runtime::Runtime, sync::mpsc, task::JoinHandle, time::timeout};
 
 use super::*;
 use crate::grpc::serve_peers;
 
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Longer than [`TIMEOUT`], so that a busy machine does not end connections.
+const PATIENT: Duration = Duration::from_secs(60);
+
+/// Messages are identified by their shard.
 #[derive(Debug, PartialEq, Eq)]
 enum SinkEvent {
-    From(u64, Vec<u64>),
+    Message { from: u64, shard: u32 },
     Reset(u64),
 }
 
-#[derive(Clone)]
-struct ChannelSink(mpsc::UnboundedSender<SinkEvent>);
-
-impl PeerSink for ChannelSink {
+impl PeerSink for mpsc::UnboundedSender<SinkEvent> {
     fn deliver(&self, from: u64, messages: Vec<PeerMessage>) {
-        let term = |message: PeerMessage| match message.message {
-            Some(Message::ShutdownNotice(shutdown_notice)) => shutdown_notice.term,
-            other => panic!("unexpected message: {other:?}"),
-        };
-        let _ = self
-            .0
-            .send(SinkEvent::From(from, messages.into_iter().map(term).collect()));
+        for PeerMessage { shard, .. } in messages {
+            let _ = self.send(SinkEvent::Message { from, shard });
+        }
     }
 
     fn peer_reset(&self, peer: u64) {
-        let _ = self.0.send(SinkEvent::Reset(peer));
+        let _ = self.send(SinkEvent::Reset(peer));
     }
 }
 
-fn message(term: u64) -> PeerMessage {
-    PeerMessage {
-        shard: 0,
-        message: Some(Message::ShutdownNotice(ShutdownNotice {
-            term,
-            ..ShutdownNotice::default()
-        })),
-        traces: Vec::new(),
-    }
+fn message(shard: u32) -> Vec<PeerMessage> {
+    vec![PeerMessage {
+        shard,
+        ..PeerMessage::default()
+    }]
 }
 
 /// A node that has only a transport, on its own runtime. Dropping it simulates a crash.
 struct TestNode {
     transport: PeerTransport,
-    runtime: Option<tokio::runtime::Runtime>,
-    received: Mutex<mpsc::UnboundedReceiver<SinkEvent>>,
+    runtime: Runtime,
+    dialler: JoinHandle<()>,
+    received: mpsc::UnboundedReceiver<SinkEvent>,
 }
 
 impl TestNode {
-    fn start(node: u64, listener: std::net::TcpListener, peers: &BTreeMap<u64, String>) -> Self {
-        let (sender, received) = mpsc::unbounded_channel();
-        let transport = PeerTransport::new(node, peers);
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
+    fn start(node: u64, listener: TcpListener, peers: &BTreeMap<u64, String>, connect_timeout: Duration) -> Self {
+        let (sink, received) = mpsc::unbounded_channel();
+        let (transport, runtime) = (PeerTransport::new(node, peers), Runtime::new().unwrap());
         let options = PeerOptions {
-            // Long timeouts, so that a busy machine does not end connections.
-            connect_timeout: Duration::from_secs(5),
-            keepalive_timeout: Duration::from_secs(20),
+            connect_timeout,
+            keepalive_timeout: PATIENT,
             ..PeerOptions::default()
         };
         let guard = runtime.enter();
-        listener.set_nonblocking(true).unwrap();
-        let listener = TcpListener::from_std(listener).unwrap();
-        let served = serve_peers(
-            listener.into(),
-            transport.clone(),
-            options,
-            ChannelSink(sender.clone()),
-            std::future::pending(),
-        );
-        runtime.spawn(served);
-        runtime.spawn(
-            transport
-                .clone()
-                .run(options, Streams::new(node), Clock::system(), ChannelSink(sender)),
-        );
+        let (listener, never) = (host::Listener::from_std(listener).unwrap(), std::future::pending());
+        runtime.spawn(serve_peers(listener, transport.clone(), options, sink.clone(), never));
+        let run = transport
+            .clone()
+            .run(options, Streams::new(node), Clock::system(), sink);
+        let dialler = runtime.spawn(run);
         drop(guard);
         Self {
             transport,
-            runtime: Some(runtime),
-            received: Mutex::new(received),
+            runtime,
+            dialler,
+            received,
         }
     }
 
-    fn next(&self) -> SinkEvent {
-        let mut received = self.received.lock().unwrap();
-        let runtime = self.runtime.as_ref().unwrap();
-        runtime.block_on(async {
-            let bounded = tokio::time::timeout(Duration::from_secs(30), received.recv());
-            bounded
-                .await
-                .expect("within thirty seconds")
-                .expect("the node is running")
+    fn next(&mut self, within: Duration) -> Option<SinkEvent> {
+        let next = async { timeout(within, self.received.recv()).await.ok()? };
+        self.runtime.block_on(next)
+    }
+
+    /// Returns the next event other than a repetition of [`TestNode::reach`].
+    fn expect(&mut self) -> SinkEvent {
+        let mut events = std::iter::from_fn(|| self.next(TIMEOUT));
+        events
+            .find(|it| !matches!(it, SinkEvent::Message { shard: 0, .. }))
+            .unwrap()
+    }
+
+    /// Sends for shard 0 repeatedly, since the transport may drop messages, until `other` receives something.
+    fn reach(&self, other: &mut Self) {
+        let first = (0..3000).find_map(|_| {
+            self.transport.send(other.transport.node, message(0));
+            other.next(Duration::from_millis(10))
+        });
+        let from = self.transport.node;
+        assert_eq!(first, Some(SinkEvent::Message { from, shard: 0 }));
+    }
+
+    /// Opens a stream to this node as a peer would, and returns the number of frames that it accepted.
+    fn deliver(&self, address: &str, headers: &[(&'static str, &str)], frames: Vec<PeerFrame>) -> tonic::Result<u64> {
+        let mut request = Request::new(tokio_stream::iter(frames));
+        for (name, value) in headers {
+            request.metadata_mut().insert(*name, value.parse().unwrap());
+        }
+        self.runtime.block_on(async {
+            let mut client = ReplicationClient::connect(format!("http://{address}")).await.unwrap();
+            Ok(client.deliver(request).await?.into_inner().frames)
         })
     }
-
-    /// Sends `term` repeatedly, since the transport may drop messages, until `other` receives it.
-    fn send_until_received(&self, other: &Self, from: u64, to: u64, term: u64) {
-        for _ in 0..3000 {
-            self.transport.send(to, vec![message(term)]);
-            let mut received = other.received.lock().unwrap();
-            let runtime = other.runtime.as_ref().unwrap();
-            let event =
-                runtime.block_on(async { tokio::time::timeout(Duration::from_millis(10), received.recv()).await });
-            if let Ok(Some(SinkEvent::From(node, terms))) = event
-                && node == from
-                && terms.contains(&term)
-            {
-                return;
-            }
-        }
-        panic!("term {term} from node {from} never arrived");
-    }
 }
 
-impl Drop for TestNode {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_timeout(Duration::from_secs(5));
-        }
-    }
-}
-
-fn listeners(count: u64) -> (Vec<std::net::TcpListener>, BTreeMap<u64, String>) {
-    let listeners: Vec<_> = (0..count)
-        .map(|_| std::net::TcpListener::bind("127.0.0.1:0").unwrap())
-        .collect();
-    let address = |at: &std::net::TcpListener| at.local_addr().unwrap().to_string();
-    let peers = (1..).zip(&listeners).map(|(id, at)| (id, address(at))).collect();
-    (listeners, peers)
+/// Starts node 1. Also returns the listener of node 2, and both addresses.
+fn first_of_two(connect_timeout: Duration) -> (TestNode, TcpListener, BTreeMap<u64, String>) {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let addresses = listeners.iter().map(|it| it.local_addr().unwrap().to_string());
+    let peers = (1..).zip(addresses).collect();
+    let [first, second] = listeners;
+    (TestNode::start(1, first, &peers, connect_timeout), second, peers)
 }
 
 #[test]
 fn delivers_in_order_reports_crash_once_and_reconnects() {
-    let (mut at, peers) = listeners(2);
-    let second_at = at.pop().unwrap();
-    let first = TestNode::start(1, at.pop().unwrap(), &peers);
-    let second = TestNode::start(2, second_at, &peers);
+    let (mut first, listener, peers) = first_of_two(PATIENT);
+    let mut second = TestNode::start(2, listener, &peers, PATIENT);
+    first.reach(&mut second);
+    (1..300).for_each(|shard| first.transport.send(2, message(shard)));
+    (1..300).for_each(|shard| assert_eq!(second.expect(), SinkEvent::Message { from: 1, shard }));
 
-    first.send_until_received(&second, 1, 2, 1);
-    let terms: Vec<u64> = (100..400).collect();
-    for term in &terms {
-        first.transport.send(2, vec![message(*term)]);
-    }
-    let mut received = Vec::new();
-    while received.len() < terms.len() {
-        if let SinkEvent::From(1, said) = second.next() {
-            received.extend(said.into_iter().filter(|term| *term >= 100));
-        }
-    }
-    assert_eq!(received, terms);
-
-    second.send_until_received(&first, 2, 1, 7);
+    second.reach(&mut first);
     drop(second);
-    let first_event = loop {
-        match first.next() {
-            SinkEvent::From(2, _) => {}
-            other => break other,
-        }
-    };
-    assert_eq!(first_event, SinkEvent::Reset(2));
+    assert_eq!(first.expect(), SinkEvent::Reset(2));
+    assert_eq!(
+        first.next(Duration::from_millis(200)),
+        None,
+        "one crash is reported once"
+    );
 
-    let address = &peers[&2];
-    let listener = std::net::TcpListener::bind(address).expect("the port of the dead node is free again");
-    let second = TestNode::start(2, listener, &peers);
-    first.send_until_received(&second, 1, 2, 9);
-    second.send_until_received(&first, 2, 1, 9);
-    let resets: BTreeSet<_> = std::iter::from_fn(|| first.received.lock().unwrap().try_recv().ok())
-        .filter(|event| matches!(event, SinkEvent::Reset(_)))
-        .map(|event| format!("{event:?}"))
-        .collect();
-    assert!(resets.is_empty(), "one crash was reported more than once: {resets:?}");
+    let mut second = TestNode::start(2, TcpListener::bind(&peers[&2]).unwrap(), &peers, PATIENT);
+    first.reach(&mut second);
+    second.reach(&mut first);
 }
 
 #[test]
-fn peer_that_never_started_is_not_reported_dead() {
-    let (mut at, peers) = listeners(2);
-    drop(at.pop());
-    let first = TestNode::start(1, at.pop().unwrap(), &peers);
-    let runtime = first.runtime.as_ref().unwrap();
-    // With the default backoff, about ten dials are refused during this wait.
-    let mut received = first.received.lock().unwrap();
-    let quiet = runtime.block_on(async { tokio::time::timeout(Duration::from_secs(2), received.recv()).await });
-    assert!(quiet.is_err(), "unexpected event {quiet:?}");
-}
-
-#[test]
-fn silent_peer_is_not_reported_dead() {
-    let (mut at, peers) = listeners(2);
+fn peer_that_never_started_or_is_silent_is_not_reported_dead() {
     // A listener that never accepts or sends looks like a partition or a frozen process.
-    let mute = at.pop().unwrap();
-    let transport = PeerTransport::new(1, &peers);
-    let (sender, mut received) = mpsc::unbounded_channel();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
-        let options = PeerOptions {
-            connect_timeout: Duration::from_millis(20),
-            ..PeerOptions::default()
-        };
-        // Simulate an inbound stream from the peer that has ended.
-        drop(transport.incoming(2));
-        let run = transport
-            .clone()
-            .run(options, Streams::new(1), Clock::system(), ChannelSink(sender));
-        let _ = tokio::time::timeout(Duration::from_secs(1), run).await;
-        assert!(received.try_recv().is_err());
-    });
-    drop(mute);
+    let (mut silent, _listener, _) = first_of_two(Duration::from_millis(20));
+    drop(silent.transport.incoming(2));
+    let (mut refused, listener, _) = first_of_two(PATIENT);
+    drop(listener);
+    // With the default backoff, about seven dials are refused during this wait.
+    assert_eq!(refused.next(Duration::from_secs(1)), None);
+    assert_eq!(silent.next(Duration::ZERO), None);
 }
 
 #[test]
 fn close_flushes_queue_and_stops() {
-    let (mut at, peers) = listeners(2);
-    let second = TestNode::start(2, at.pop().unwrap(), &peers);
-    let transport = PeerTransport::new(1, &peers);
-    let (sender, _received) = mpsc::unbounded_channel();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .unwrap();
-    let (ended, has_ended) = oneshot::channel();
-    runtime.block_on(async {
-        let options = PeerOptions {
-            connect_timeout: Duration::from_secs(5),
-            ..PeerOptions::default()
-        };
-        let run = transport
-            .clone()
-            .run(options, Streams::new(1), Clock::system(), ChannelSink(sender));
-        let task = tokio::spawn(async move {
-            run.await;
-            let _ = ended.send(());
-        });
-        transport.send(2, vec![message(5)]);
-        while transport.counts()[&2].sent == 0 {
-            tokio::task::yield_now().await;
-        }
-        transport.send(2, vec![message(6)]);
-        transport.close();
-        transport.send(2, vec![message(7)]);
-        tokio::time::timeout(Duration::from_secs(30), has_ended)
-            .await
-            .expect("the transport stops")
-            .unwrap();
-        task.await.unwrap();
-    });
-    let mut terms = Vec::new();
-    while terms.len() < 2 {
-        if let SinkEvent::From(1, said) = second.next() {
-            terms.extend(said);
-        }
-    }
-    assert_eq!(terms, [5, 6]);
-    assert_eq!(transport.counts()[&2], PeerCounts { dropped: 1, sent: 2 });
-}
-
-fn validator(node: u64, incarnation: u64) -> PeerValidator {
-    let own = Identity {
-        node,
-        cluster: "c".to_owned(),
-        incarnation,
-        origin: String::new(),
-    };
-    let agreed = BTreeMap::from([("state.outbox_max".to_owned(), "1000".to_owned())]);
-    PeerValidator::open(own, agreed, Protocols::ALL, Arc::new(SimDisk::new())).unwrap()
+    let (mut first, listener, peers) = first_of_two(PATIENT);
+    let mut second = TestNode::start(2, listener, &peers, PATIENT);
+    first.reach(&mut second);
+    let PeerCounts { dropped, .. } = first.transport.counts()[&2];
+    first.transport.send(2, message(6));
+    first.transport.close();
+    first.transport.send(2, message(7));
+    let stopped = async { timeout(TIMEOUT, &mut first.dialler).await };
+    first.runtime.block_on(stopped).unwrap().unwrap();
+    assert_eq!(second.expect(), SinkEvent::Message { from: 1, shard: 6 });
+    assert_eq!(first.transport.counts()[&2].dropped, dropped + 1);
 }
 
 #[test]
 fn rejects_changed_identity_or_settings() {
-    let (mut at, peers) = listeners(2);
-    let second_at = at.pop().unwrap();
-    let first = TestNode::start(1, at.pop().unwrap(), &peers);
-    first.transport.set_validator(validator(1, 10));
-    let open = |incarnation: Option<u64>, cluster: &str, outbox_max: &str| {
-        first.runtime.as_ref().unwrap().block_on(async {
-            let mut client = ReplicationClient::connect(format!("http://{}", peers[&1]))
-                .await
-                .unwrap();
-            let mut request = Request::new(tokio_stream::empty());
-            let headers = request.metadata_mut();
-            headers.insert(NODE_HEADER, 2.into());
-            headers.insert(CLUSTER_HEADER, cluster.parse().unwrap());
-            let agreed = format!("shards=4 state.outbox_max={outbox_max}");
-            headers.insert(AGREED_HEADER, agreed.parse().unwrap());
-            if let Some(incarnation) = incarnation {
-                headers.insert(INCARNATION_HEADER, incarnation.into());
-            }
-            let refused = |status: tonic::Status| (status.code(), status.message().to_owned());
-            client.deliver(request).await.map(drop).map_err(refused)
-        })
+    let (first, _listener, peers) = first_of_two(PATIENT);
+    let own = Identity {
+        node: 1,
+        cluster: "c".to_owned(),
+        incarnation: 10,
+        origin: String::new(),
     };
-    let precondition = |opened: Result<(), (Code, String)>| {
-        let (code, why) = opened.unwrap_err();
-        assert_eq!(code, Code::FailedPrecondition, "{why}");
-        why
-    };
-    precondition(open(None, "c", "1000"));
-    precondition(open(Some(20), "other", "1000"));
-    let second = TestNode::start(2, second_at, &peers);
-    second.transport.set_validator(validator(2, 20));
-    second.send_until_received(&first, 2, 1, 5);
-    precondition(open(Some(21), "c", "1000"));
-    let why = precondition(open(Some(20), "c", "10"));
-    assert!(
-        why.contains("state.outbox_max is 10 at node 2 and 1000 at node 1"),
-        "{why}"
-    );
-    assert_eq!(open(Some(20), "c", "1000"), Ok(()));
+    let agreed = BTreeMap::from([("state.outbox_max".to_owned(), "1000".to_owned())]);
+    let validator = PeerValidator::open(own, agreed, Protocols::ALL, Arc::new(SimDisk::new()));
+    first.transport.set_validator(validator.unwrap());
+    let same = "shards=4 state.outbox_max=1000";
+    for (incarnation, cluster, agreed, error) in [
+        ("", "c", same, Some("must hold the incarnation")),
+        ("20", "other", same, Some("other")),
+        ("20", "c", same, None),
+        ("21", "c", same, Some("node 2")),
+        (
+            "20",
+            "c",
+            "state.outbox_max=10",
+            Some("is 10 at node 2 and 1000 at node 1"),
+        ),
+        ("20", "c", same, None),
+    ] {
+        let headers = [
+            (NODE_HEADER, "2"),
+            (INCARNATION_HEADER, incarnation),
+            (CLUSTER_HEADER, cluster),
+            (AGREED_HEADER, agreed),
+        ];
+        let status = first.deliver(&peers[&1], &headers, Vec::new()).err();
+        assert_eq!(
+            status.as_ref().map(|it| it.code()),
+            error.map(|_| Code::FailedPrecondition)
+        );
+        assert!(
+            status.iter().zip(error).all(|(it, text)| it.message().contains(text)),
+            "{status:?}"
+        );
+    }
 }
 
 #[test]
 fn rejects_unknown_peers_and_misaddressed_frames() {
-    let (mut at, peers) = listeners(2);
-    // No server runs on this listener, so node 2 sends only what this test sends.
-    let _second_at = at.pop().unwrap();
-    let first = TestNode::start(1, at.pop().unwrap(), &peers);
-    let send_frame = |header: Option<&str>, from: u64, to: u64, term: u64| {
-        first.runtime.as_ref().unwrap().block_on(async {
-            let mut client = ReplicationClient::connect(format!("http://{}", peers[&1]))
-                .await
-                .unwrap();
-            let messages = vec![message(term)];
-            let mut request = Request::new(tokio_stream::once(PeerFrame { from, to, messages }));
-            if let Some(header) = header {
-                request.metadata_mut().insert(NODE_HEADER, header.parse().unwrap());
-            }
-            let refused = |status: tonic::Status| (status.code(), status.message().to_owned());
-            let answer = client.deliver(request).await;
-            answer.map(|taken| taken.into_inner().frames).map_err(refused)
-        })
+    let (mut first, _listener, peers) = first_of_two(PATIENT);
+    let send = |header, from, to, shard| {
+        let messages = message(shard);
+        first.deliver(
+            &peers[&1],
+            &[(NODE_HEADER, header)],
+            vec![PeerFrame { from, to, messages }],
+        )
     };
     let (invalid, denied) = (Code::InvalidArgument, Code::PermissionDenied);
-    let refused = [
-        (None, 2, 1, invalid, "must hold the sender's node id"),
-        (Some("second"), 2, 1, invalid, "must hold the sender's node id"),
-        (Some("9"), 9, 1, denied, "node 9 is not a peer of node 1"),
-        (Some("1"), 1, 1, denied, "node 1 is not a peer of node 1"),
-        (Some("2"), 3, 1, invalid, "a frame from node 3 on the stream of node 2"),
-        (Some("2"), 2, 3, invalid, "a frame to node 3 reached node 1"),
-    ];
-    for (term, (header, from, to, code, why)) in (1..).zip(refused) {
-        let (said, message_text) = send_frame(header, from, to, term).unwrap_err();
-        assert_eq!(said, code, "{message_text}");
-        assert!(message_text.contains(why), "{message_text}");
+    for (header, from, to, code, why) in [
+        ("", 2, 1, invalid, "must hold the sender's node id"),
+        ("second", 2, 1, invalid, "must hold the sender's node id"),
+        ("9", 9, 1, denied, "node 9 is not a peer of node 1"),
+        ("1", 1, 1, denied, "node 1 is not a peer of node 1"),
+        ("2", 3, 1, invalid, "a frame from node 3 on the stream of node 2"),
+        ("2", 2, 3, invalid, "a frame to node 3 reached node 1"),
+    ] {
+        let status = send(header, from, to, 1).unwrap_err();
+        assert!(status.code() == code && status.message().contains(why), "{status:?}");
     }
-    assert_eq!(send_frame(Some("2"), 2, 1, 9), Ok(1));
-    assert_eq!(
-        first.next(),
-        SinkEvent::From(2, vec![9]),
-        "no rejected frame was delivered"
-    );
+    assert_eq!(send("2", 2, 1, 9).unwrap(), 1);
+    assert_eq!(first.expect(), SinkEvent::Message { from: 2, shard: 9 });
 }
