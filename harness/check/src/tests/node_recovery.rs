@@ -22,21 +22,8 @@ fn check_with(
 ) -> (Verdict, Vec<NodeState>) {
     // A fault that outlasts the load is healed during the drain.
     let faults = [(6000, if healed { 8000 } else { 13_100 })];
-    check_faults(
-        &faults,
-        error,
-        |plan| plan.expect.standby_nodes = standby.iter().map(ToString::to_string).collect(),
-        ok,
-    )
-}
-
-fn check_faults(
-    faults: &[(u64, u64)],
-    error: &str,
-    edit_plan: impl Fn(&mut RecordedPlan),
-    ok: impl Fn(u8, u64) -> Option<bool>,
-) -> (Verdict, Vec<NodeState>) {
-    let (finding, states) = evaluate(faults, error, edit_plan, ok);
+    let edit = |plan: &mut RecordedPlan| plan.expect.standby_nodes = standby.iter().map(ToString::to_string).collect();
+    let (finding, states) = evaluate(&faults, error, edit, ok);
     (finding.verdict, states)
 }
 
@@ -172,7 +159,9 @@ fn node_that_is_down_in_bursts_fails_although_it_gets_few_requests_then() {
 fn node_that_is_still_down_at_the_next_fault_is_inconclusive() {
     let verdict = |back| {
         let ok = |node, ms| Some(node != 2 || !((5500..back).contains(&ms) || (9000..9500).contains(&ms)));
-        check_faults(&[(5500, 6000), (9000, 9500)], "status 500", |_| {}, ok).0
+        evaluate(&[(5500, 6000), (9000, 9500)], "status 500", |_| {}, ok)
+            .0
+            .verdict
     };
     assert_eq!([verdict(9000), verdict(8500)], [Verdict::Unknown, Verdict::Pass]);
 }
@@ -181,7 +170,9 @@ fn node_that_is_still_down_at_the_next_fault_is_inconclusive() {
 fn node_that_is_ready_over_http_but_never_serves_is_inconclusive() {
     let verdict = |over_http: bool| {
         let edit = |plan: &mut RecordedPlan| plan.systems[0].ready_over_http = over_http;
-        check_faults(&[(6000, 8000)], "connection lost", edit, |node, _| Some(node != 2)).0
+        evaluate(&[(6000, 8000)], "connection lost", edit, |node, _| Some(node != 2))
+            .0
+            .verdict
     };
     assert_eq!([verdict(true), verdict(false)], [Verdict::Unknown, Verdict::Pass]);
 }

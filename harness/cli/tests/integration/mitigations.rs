@@ -42,32 +42,47 @@ fn revert(mitigation: &mut SystemEntry, outage: &SystemEntry, key: &str) -> bool
     differed
 }
 
-/// Each mitigation, its outage, and the system key that it changes.
-const MITIGATIONS: &[(&str, &str, Option<&str>)] = &[
-    ("whatsapp-2014-two-networks", "whatsapp-2014-vlan", None),
-    ("whatsapp-2014-migration-aborted", "whatsapp-2014-migration", None),
-    ("whatsapp-2014-digests", COLD_START, Some("registry")),
-    ("whatsapp-2017-health-gate", "whatsapp-2017-bad-update", None),
-    (
-        "whatsapp-2017-latest-version-gate",
-        "whatsapp-2017-latest-version",
-        None,
-    ),
-    ("telegram-2021-reroute", "telegram-2021-surge", Some("discovery")),
-];
-
 #[test]
 fn mitigation_shares_load_and_system_with_outage() {
-    for (name, of, key) in MITIGATIONS {
+    // Each mitigation, its outage, the system keys that it changes, and whether it has the same steps.
+    for (name, of, keys, same_steps) in [
+        ("whatsapp-2014-two-networks", "whatsapp-2014-vlan", "", false),
+        ("whatsapp-2014-migration-aborted", "whatsapp-2014-migration", "", false),
+        ("whatsapp-2014-digests", COLD_START, "registry", false),
+        ("whatsapp-2017-health-gate", "whatsapp-2017-bad-update", "", false),
+        (
+            "whatsapp-2017-latest-version-gate",
+            "whatsapp-2017-latest-version",
+            "",
+            false,
+        ),
+        ("telegram-2021-reroute", "telegram-2021-surge", "discovery", false),
+        (
+            "meta-2021-ramped-return",
+            "meta-2021-backbone",
+            "discovery login_limit",
+            true,
+        ),
+        ("meta-2021-fail-static", "meta-2021-backbone", "discovery", true),
+        (
+            "telegram-2014-reserve-capacity",
+            "telegram-2014-surge",
+            "capacity_by_zone",
+            true,
+        ),
+    ] {
         let mut mitigation = load(&format!("../mitigations/{name}")).scenario;
         let outage = load(of).scenario;
-        let several = mitigation.systems.iter_mut().flat_map(|systems| systems.values_mut());
-        for (mitigation, (_, outage)) in mitigation.system.iter_mut().chain(several).zip(outage.systems()) {
-            if let Some(key) = key {
-                revert(mitigation, outage, key);
-            }
+        for key in keys.split_whitespace() {
+            let several = mitigation.systems.iter_mut().flat_map(|systems| systems.values_mut());
+            let pairs = mitigation.system.iter_mut().chain(several).zip(outage.systems());
+            let changed = pairs
+                .map(|(own, (_, original))| revert(own, original, key))
+                .filter(|it| *it);
+            assert!(changed.count() > 0, "{name} must change `{key}`");
         }
         assert_same_setup(&mitigation, &outage);
+        assert!(!same_steps || mitigation.steps == outage.steps, "{name}");
     }
 }
 
@@ -92,29 +107,6 @@ fn mitigation_differs_from_outage_only_in_its_fix() {
     let same = load("../mitigations/meta-2021-ramped-return").scenario;
     assert_eq!((&ramped.system, &ramped.load), (&same.system, &same.load));
     assert_eq!((&ramped.steps, &ramped.expect), (&same.steps, &same.expect));
-
-    for (name, of, keys) in [
-        (
-            "meta-2021-ramped-return",
-            "meta-2021-backbone",
-            &["discovery", "login_limit"][..],
-        ),
-        ("meta-2021-fail-static", "meta-2021-backbone", &["discovery"]),
-        (
-            "telegram-2014-reserve-capacity",
-            "telegram-2014-surge",
-            &["capacity_by_zone"],
-        ),
-    ] {
-        let mut mitigation = load(&format!("../mitigations/{name}")).scenario;
-        let outage = load(of).scenario;
-        let (system, original) = (mitigation.system.as_mut().unwrap(), outage.system.as_ref().unwrap());
-        for key in keys {
-            assert!(revert(system, original, key), "{name} must change `{key}`");
-        }
-        assert_same_setup(&mitigation, &outage);
-        assert_eq!(mitigation.steps, outage.steps, "{name}");
-    }
 }
 
 /// Clients must restart after recovery has finished. Otherwise their load merges into the first dip, and the second dip
