@@ -321,17 +321,15 @@ fn harness_problems_never_fail_the_system() {
 fn saturated_host_is_named_when_a_run_fails() {
     let run = |budget: &str, idle_processors: f64| {
         let script = with_plan(script(), "/expect/recovery", json!([budget]));
-        let mut events = script.events();
-        for event in &mut events {
-            if let Event::Phase(phase) = event {
+        let analysis = edited(&script, |events| {
+            for event in events {
+                let Event::Phase(phase) = event else { continue };
                 phase.host_idle_ms = Some(phase.at.as_millis_f64() * idle_processors);
             }
-        }
-        let analysis = analyze_events(script.header(), events, None);
-        (
-            analysis.exit(),
-            summary(&analysis, false).contains("host was saturated"),
-        )
+        });
+        let is_named = summary(&analysis, false).contains("host was saturated");
+        assert_eq!(analysis.blames_host, is_named);
+        (analysis.exit(), is_named)
     };
     assert_eq!(run("send.time_to_recover < 500ms", 0.02), (Exit::Budget, true));
     assert_eq!(run("send.time_to_recover < 500ms", 1.0), (Exit::Budget, false));

@@ -162,24 +162,6 @@ fn restore_resets_placement_and_move_ids() {
     assert_violated(&run_check(events), &["moved from n1 to n4 by 22.000 s"]);
 }
 
-#[test]
-fn detects_replica_checksum_mismatch_even_if_aborted() {
-    for phase in [MovePhase::Done, MovePhase::Aborted] {
-        let with = |target| {
-            let mut events = move_events("n4", Outcome::Ok);
-            // Repeated reports of the same comparison count once.
-            let reports = [DONE + 1000, DONE + 2000].map(|ms| observed("n3", ms, compared_move(phase, target), false));
-            events.extend(reports);
-            run_check(events)
-        };
-        let (same, other) = (with(5), with(6));
-        assert_eq!(same.verdict, Verdict::Pass, "{same:?}");
-        assert_eq!((other.verdict, other.violated), (Verdict::Fail, 1), "{other:?}");
-        assert_eq!(other.assertions, same.assertions);
-        assert_violated(&other, &["shard:0 on n5", "entry 77"]);
-    }
-}
-
 /// Adds to a status report a handoff from shard 0 to shard 1 whose source has checksum 5.
 fn with_handoff(mut event: Event, id: u64, target: u64) -> Event {
     if let Event::Observed(sample) = &mut event {
@@ -197,36 +179,25 @@ fn with_handoff(mut event: Event, id: u64, target: u64) -> Event {
 }
 
 #[test]
-fn detects_handoff_checksum_mismatch() {
-    let with = |target| {
+fn detects_checksum_mismatch_of_a_move_or_handoff() {
+    let with = |reports: &[(MovePhase, u64, u64)]| {
         let mut events = move_events("n4", Outcome::Ok);
-        // Repeated reports of the same handoff count once.
-        for ms in [DONE + 1000, DONE + 2000] {
-            events.push(with_handoff(observed("n3", ms, Vec::new(), false), 9, target));
+        for (second, &(phase, moved, handed_off)) in (1..).zip(reports) {
+            let report = observed("n3", DONE + 1000 * second, compared_move(phase, moved), false);
+            events.push(with_handoff(report, 8, handed_off));
         }
         run_check(events)
     };
-    let (same, other) = (with(5), with(6));
-    assert_eq!(same.verdict, Verdict::Pass, "{same:?}");
-    assert_eq!((other.verdict, other.violated), (Verdict::Fail, 1), "{other:?}");
-    let none = run_check(move_events("n4", Outcome::Ok)).assertions;
-    assert_eq!((same.assertions, other.assertions), (none + 1, none + 1));
-    assert_violated(&other, &["handed off to shard:1 from shard:0", "40 records"]);
-}
-
-#[test]
-fn reused_move_id_is_checked_again() {
-    let with = |second| {
-        let mut events = move_events("n4", Outcome::Ok);
-        for (ms, target) in [(DONE + 1000, 5), (DONE + 2000, second)] {
-            let moves = compared_move(MovePhase::Aborted, target);
-            events.push(with_handoff(observed("n3", ms, moves, false), 8, target));
-        }
-        run_check(events)
-    };
-    assert_eq!(with(5).verdict, Verdict::Pass);
-    let other = with(6);
-    assert_eq!((other.verdict, other.violated), (Verdict::Fail, 2), "{other:?}");
+    for phase in [MovePhase::Done, MovePhase::Aborted] {
+        // Repeated reports of one comparison count once, but a reused id is checked again.
+        let [same, moved, handed_off] = [(phase, 5, 5), (phase, 6, 5), (phase, 5, 6)].map(|it| with(&[it, it]));
+        assert_eq!(same.verdict, Verdict::Pass, "{same:?}");
+        assert_eq!([moved.assertions, handed_off.assertions], [same.assertions; 2]);
+        assert_eq!([moved.violated, handed_off.violated], [1, 1]);
+        assert_violated(&moved, &["shard:0 on n5", "entry 77"]);
+        assert_violated(&handed_off, &["handed off to shard:1 from shard:0", "40 records"]);
+        assert_eq!(with(&[(phase, 5, 5), (phase, 6, 6)]).violated, 2);
+    }
 }
 
 #[test]

@@ -66,6 +66,13 @@ pub(super) fn check_registered(step: &Value) -> Result<(), SettingsError> {
         in_key: key.is_some(),
         message,
     };
+    // An unset variable in a template must not turn a fault into one that heals at once.
+    if let Some(key) = KEYS.into_iter().find(|key| keys.get(*key).is_some_and(Value::is_null)) {
+        return Err(error(
+            Some(key),
+            format!("`{key}` has no value; give one, or remove the key"),
+        ));
+    }
     let mut faults = Vec::new();
     for key in keys.keys().filter(|key| !KEYS.contains(&key.as_str())) {
         faults.push(fault::find(key).ok_or_else(|| {

@@ -90,6 +90,7 @@ const INVALID_CASES: &[InvalidCase] = &[
         (11, 5),
         &["exactly one fault", "partition"],
     ),
+    (KILL, "kill: leader\n    jitter:", (13, 5), &["`jitter` has no value"]),
     (
         KILL,
         "kil: { leader_of: { shard: 0 } }",

@@ -359,21 +359,14 @@ mod tests {
     }
 
     #[test]
-    fn byte_limit_counts_every_recipient() {
+    fn byte_limit_counts_every_stored_copy() {
         for version in [1, 2] {
-            assert_eq!(proposed_count(version, 1000, Some(20_000), 1), 9);
-            assert_eq!(proposed_count(version, 1000, Some(20_000), 6), 3);
-            assert_eq!(
-                proposed_count(version, 1000, Some(20_000), 200),
-                1,
-                "an oversized item is still accepted"
-            );
+            // An oversized item is still accepted.
+            let counts = [1, 6, 200].map(|recipients| proposed_count(version, 1000, Some(20_000), recipients));
+            assert_eq!(counts, [9, 3, 1]);
             assert_eq!(proposed_count(version, 1000, None, 200), 9);
         }
-    }
-
-    #[test]
-    fn large_body_counts_once_per_stored_copy() {
+        // From version 2 on, a large body is stored once.
         assert_eq!(proposed_count(1, 2000, Some(20_000), 6), 1);
         assert_eq!(proposed_count(2, 2000, Some(20_000), 6), 9);
         assert_eq!(proposed_count(2, 4000, Some(20_000), 200), 4);

@@ -119,3 +119,56 @@ async fn proposals_time_out_if_new_leader_is_silent() {
     *cluster.network.filter.lock().unwrap() = None;
     cluster.converge(0).await;
 }
+
+/// Writes one message at a time until `end`. No write may fail, have an unknown outcome or outlast a transfer.
+async fn write_until(cluster: Arc<Cluster>, (a, b): (TestUser, TestUser), end: Duration) {
+    let (mut node, mut id, mut began) = (1, 1, cluster.clock.now());
+    while began < end {
+        let handle = cluster.network.nodes.lock().unwrap().get(&node).cloned();
+        let answer = match handle {
+            Some(handle) => handle.ask(a.message(&b, id)).await,
+            None => Err(Refusal::new(Reason::NotLeader, "the node has stopped")),
+        };
+        assert!(cluster.clock.now() - began <= Duration::from_millis(60), "write {id}");
+        cluster.clock.sleep(Duration::from_millis(1)).await;
+        match answer {
+            Ok(sent) => {
+                assert_eq!((sent.position, sent.repeated), (id, false));
+                (id, began) = (id + 1, cluster.clock.now());
+            }
+            Err(refusal) => {
+                assert_eq!(refusal.reason, Reason::NotLeader, "{refusal}");
+                node = refusal.leader.filter(|it| *it != node).unwrap_or(node % 3 + 1);
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn transfers_and_a_graceful_stop_under_load_fail_no_write() {
+    let (cluster, mut writers) = (Arc::new(setup().await.0), JoinSet::new());
+    let end = cluster.clock.now() + Duration::from_millis(400);
+    for number in 0..24 {
+        let from = cluster.new_user(&format!("1555{number:04}")).await;
+        let to = cluster.new_user(&format!("1666{number:04}")).await;
+        writers.spawn(write_until(cluster.clone(), (from, to), end));
+    }
+    for _ in 0..10 {
+        let leader = cluster.leader(0).await;
+        let request = TransferLeaderRequest {
+            shard: 0,
+            to: leader % 3 + 1,
+        };
+        cluster.handle(leader).ask(request).await.unwrap();
+        cluster.clock.sleep(Duration::from_millis(20)).await;
+        assert_eq!(cluster.leader(0).await, request.to);
+    }
+    let leader = cluster.leader(0).await;
+    cluster.handle(leader).stop().await;
+    cluster.network.nodes.lock().unwrap().remove(&leader);
+    assert!(
+        cluster.clock.now() + Duration::from_millis(60) < end,
+        "the load outlasts the stop"
+    );
+    writers.join_all().await;
+}

@@ -150,26 +150,6 @@ async fn failover_is_fast_on_reset_and_timed_on_silence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn graceful_stop_transfers_leadership() {
-    let mut cluster = Cluster::start(3, 2, |_| {});
-    let (a, b) = cluster.two_users().await;
-    cluster.send(&a, &b, 1).await;
-    let old = cluster.leader(0).await;
-    let started = cluster.clock.now();
-    cluster.handle(old).stop().await;
-    let took = cluster.clock.now() - started;
-    assert!(took < Duration::from_millis(200), "{took:?}");
-    cluster.network.nodes.lock().unwrap().remove(&old);
-    assert!(cluster.tasks.remove(&old).unwrap().await.unwrap().is_ok());
-    assert_eq!(cluster.send(&a, &b, 2).await.position, 2);
-    let since = cluster.clock.now() - started;
-    assert!(
-        since < Duration::from_millis(300),
-        "no election timeout was needed: {since:?}"
-    );
-}
-
-#[tokio::test(start_paused = true)]
 async fn stopping_nodes_do_not_transfer_to_each_other() {
     for stopping in [2, 3] {
         let cluster = Cluster::start(3, 6, |_| {});

@@ -10,7 +10,7 @@ const FAILED_PROBES: u32 = 3;
 const SUCCESSFUL_PROBES: u32 = 2;
 
 /// What a gateway does with its registration when it cannot reach the store.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthRule {
     /// Withdraw. This is right if only this gateway is cut off; if all are, clients find no gateway.

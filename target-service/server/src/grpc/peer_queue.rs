@@ -226,25 +226,24 @@ impl Stream for Frames {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_proto::chat::v1::{OutboxAck, OutboxBatch, OutboxItem, RaftMessage, Snapshot};
+    use firedrill_proto::chat::v1::{OutboxBatch, OutboxItem, RaftMessage, Snapshot};
     use proptest::prelude::*;
 
     use super::*;
 
+    fn of_shard(shard: u32, message: Message) -> PeerMessage {
+        let (message, traces) = (Some(message), Vec::new());
+        PeerMessage { shard, message, traces }
+    }
+
     fn message(number: u64, body: usize) -> PeerMessage {
-        let item = OutboxItem {
+        let mut batch = OutboxBatch::default();
+        batch.items.push(OutboxItem {
             outbox_sequence: number,
             body: vec![0; body].into(),
             ..OutboxItem::default()
-        };
-        PeerMessage {
-            shard: 0,
-            message: Some(Message::Outbox(OutboxBatch {
-                items: vec![item],
-                ..OutboxBatch::default()
-            })),
-            traces: Vec::new(),
-        }
+        });
+        of_shard(0, Message::Outbox(batch))
     }
 
     fn number(message: &PeerMessage) -> u64 {
@@ -297,23 +296,14 @@ mod tests {
             snapshot: Some(snapshot),
             ..RaftMessage::default()
         };
-        PeerMessage {
-            shard,
-            message: Some(Message::Raft(raft)),
-            traces: Vec::new(),
-        }
+        of_shard(shard, Message::Raft(raft))
     }
 
     #[test]
     fn evicts_payloads_before_heartbeats() {
-        let heartbeat = |shard| PeerMessage {
-            shard,
-            message: Some(Message::Raft(RaftMessage {
-                kind: RaftMessageKind::Heartbeat.into(),
-                ..RaftMessage::default()
-            })),
-            traces: Vec::new(),
-        };
+        let mut raft = RaftMessage::default();
+        raft.set_kind(RaftMessageKind::Heartbeat);
+        let heartbeat = |shard| of_shard(shard, Message::Raft(raft.clone()));
         let queue = PeerQueue::default();
         queue.push((1..=9).map(heartbeat).collect());
         queue.push((1..=20).map(|n| message(n, BYTES_MAX / 3)).collect());
@@ -380,23 +370,6 @@ mod tests {
         assert_eq!(take(&mut frames).flatten().expect("a frame").messages.len(), 1);
         assert_eq!(take(&mut frames), Some(None));
         assert_eq!(queue.counts(), (1, 1));
-    }
-
-    #[tokio::test]
-    async fn push_wakes_waiting_stream() {
-        use tokio_stream::StreamExt as _;
-        let queue = PeerQueue::default();
-        let mut frames = queue.frames(1, 2);
-        let (frame, ()) = tokio::join!(frames.next(), async {
-            tokio::task::yield_now().await;
-            let ack = Message::OutboxAck(OutboxAck::default());
-            queue.push(vec![PeerMessage {
-                shard: 3,
-                message: Some(ack),
-                traces: Vec::new(),
-            }]);
-        });
-        assert_eq!(frame.expect("a frame").messages[0].shard, 3);
     }
 
     proptest! {

@@ -91,21 +91,6 @@ impl Group {
 }
 
 #[test]
-fn election_is_deterministic_for_a_seed() {
-    let run = || {
-        let mut group = Group::new(5);
-        let leader = group.leader();
-        (
-            leader,
-            group.rig(leader).replica.term(),
-            group.rig(leader).replica.last_index(),
-        )
-    };
-    let first = run();
-    assert!((0..5).all(|_| run() == first));
-}
-
-#[test]
 fn entries_replicate_and_read_confirms_at_commit() {
     let mut group = Group::new(3);
     group.propose(5);

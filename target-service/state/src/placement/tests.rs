@@ -86,13 +86,8 @@ fn drive(machine: &mut Machine, operation: u64, members: &mut ConfState, abort_a
     let mut epochs = vec![machine.map().epoch];
     let mut index = machine.applied().0;
     for _ in 0..40 {
-        let it = machine
-            .map()
-            .operations
-            .iter()
-            .find(|it| it.id == operation)
-            .unwrap()
-            .clone();
+        let it = machine.map().operations.iter().find(|it| it.id == operation);
+        let it = it.unwrap().clone();
         if !is_active(&it) {
             break;
         }

@@ -6,6 +6,7 @@ use firedrill::scenario::{Name, Systems};
 use firedrill_core::base::{HumanDuration, Rate};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use target_service::discovery::HealthRule;
 
 use super::injected_bugs::InjectedBugs;
 
@@ -193,31 +194,6 @@ pub struct VerificationEntry {
 impl VerificationEntry {
     pub(in crate::system) fn delay_ms(&self) -> u64 {
         self.delay.map_or(0, HumanDuration::as_millis)
-    }
-}
-
-/// What a gateway does with its registration when it cannot reach the store.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum HealthRule {
-    /// It deregisters.
-    On,
-    /// It ignores the store's health.
-    Off,
-    /// It stays registered as unhealthy, and is returned only if no gateway is healthy.
-    #[default]
-    FailStatic,
-}
-
-impl HealthRule {
-    /// Returns the name used in scenario files.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::On => "on",
-            Self::Off => "off",
-            Self::FailStatic => "fail_static",
-        }
     }
 }
 

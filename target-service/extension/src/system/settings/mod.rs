@@ -8,8 +8,8 @@ mod spec;
 use std::collections::BTreeSet;
 
 pub use entry::{
-    CohortEntry, DiscoveryEntry, HealthRule, LoginRampEntry, MessagingEntry, Protection, RegistryEntry, RegistryMode,
-    SHARDS, StatusPageEntry, VerificationEntry,
+    CohortEntry, DiscoveryEntry, LoginRampEntry, MessagingEntry, Protection, RegistryEntry, RegistryMode, SHARDS,
+    StatusPageEntry, VerificationEntry,
 };
 use firedrill::scenario::{Findings, SystemEntry, SystemSettings, Systems};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
