@@ -291,14 +291,14 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
         }
     }
     let causes = failures.len();
-    let contradicted = analysis.contradicted_recoveries().into_iter();
-    failures.extend(contradicted.map(|reason| (Exit::Inconclusive, reason)));
     let missing = missing_checkers(&analysis.history).into_iter().map(|name| {
         format!("check {name} is not part of this program; analyze the run with the program that recorded it")
     });
     let problems = missing.chain(setup_problems(&analysis.history, torn));
     failures.extend(problems.map(|reason| (Exit::Inconclusive, reason)));
     let independent_of_host = failures.len();
+    let contradicted = analysis.contradicted_recoveries().into_iter();
+    failures.extend(contradicted.map(|reason| (Exit::Inconclusive, reason)));
     let mut lag = excessive_lag(&analysis.history, &analysis.load);
     let has_lagged = lag.is_some();
     let mut problems = timing_problems(&analysis.history, &analysis.recovery, &analysis.load);

@@ -1,6 +1,7 @@
 //! Fuzzes the parsers with few enough seeded mutants to run with every test. `fuzz/README.md` explains how to read a
 //! failure.
 
+#[expect(dead_code, reason = "no corpus here is generated")]
 #[path = "../../../../fuzz/mutate.rs"]
 mod mutate;
 

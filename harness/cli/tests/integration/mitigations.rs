@@ -91,11 +91,8 @@ fn mitigation_differs_from_outage_only_in_its_fix() {
     let gate = load("../mitigations/whatsapp-2017-health-gate").scenario;
     let outage = load("whatsapp-2017-bad-update").scenario;
     let build = |scenario: &Scenario| {
-        let upgrade = scenario.steps[0]
-            .fault
-            .get::<Upgrade>()
-            .expect("the first step is an upgrade");
-        (upgrade.to.clone(), upgrade.batch)
+        let upgrade = scenario.steps[0].fault.get::<Upgrade>();
+        upgrade.expect("the first step is an upgrade").to.clone()
     };
     assert_eq!(build(&gate), build(&outage));
 

@@ -16,7 +16,7 @@ fn busy(others: f64) -> HostSample {
     }
 }
 
-fn starved() -> HostSample {
+pub(super) fn starved() -> HostSample {
     HostSample {
         run_queue_ms: Some(480.0),
         ..busy(1.9)

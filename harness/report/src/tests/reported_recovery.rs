@@ -31,6 +31,10 @@ fn relapse_after_a_reported_recovery_is_inconclusive() {
         &relapsed,
         "ended too early, at 9.000 s: it gave send.time_to_recover as 1",
     );
+    let mut sample = super::host::starved();
+    (sample.at, sample.run_queue_ms) = (Nanos::from_millis(16_000), Some(15_000.0));
+    let overloaded = analyze(true, Some((10_000, 12_000)), Some(Event::Host(sample)));
+    assert_eq!([relapsed.blames_host, overloaded.blames_host], [false, true]);
     let timed_out = analyze(false, Some((10_000, 12_000)), None);
     assert_eq!(timed_out.reasons, [""; 0]);
 }
