@@ -17,7 +17,7 @@ system:
   nodes: 3
   zones: [west, east]
   shards: 4
-  batch_interval: 10ms
+  batch_interval: 4ms
   login_limit: 393/s
 load:
   - send: { users: 600, devices: 2, size: 256B }

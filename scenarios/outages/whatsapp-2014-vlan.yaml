@@ -32,7 +32,7 @@ system:
   nodes: 3
   zones: [west, east]
   shards: 4
-  batch_interval: 10ms
+  batch_interval: 4ms
   login_limit: 393/s # All sessions log in within 5 % of the outage, as in 2014.
 load:
   - send: { users: 600, devices: 2, size: 256B } # The real fan-out was 2.1.
