@@ -19,14 +19,20 @@ pub(crate) enum Format {
 
 /// Writes to standard output, ignoring errors such as a closed pipe.
 pub(crate) fn out(text: &str) {
+    // The test harness captures only the macros, which panic on a closed pipe.
+    if cfg!(test) {
+        return print!("{text}");
+    }
     let mut stdout = std::io::stdout().lock();
     let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
 }
 
 /// Writes a line to standard error.
 pub(crate) fn note(text: &(impl std::fmt::Display + ?Sized)) {
-    let mut stderr = std::io::stderr().lock();
-    let _ = writeln!(stderr, "{text}");
+    if cfg!(test) {
+        return eprintln!("{text}");
+    }
+    let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 /// Writes a value as indented JSON to standard output.
