@@ -15,7 +15,7 @@ use rand_chacha::ChaCha8Rng;
 /// Default number of inputs per target. `FUZZ_COUNT` overrides it.
 const COUNT: u64 = 3000;
 /// Default time limit per target. `FUZZ_SECONDS` overrides it.
-const SECONDS: u64 = 3;
+const SECONDS: u64 = 10;
 /// Default seed. `FUZZ_SEED` overrides it.
 const SEED: u64 = 2014;
 /// Maximum number of mutations per mutant.
