@@ -178,6 +178,7 @@ impl PeerTransport {
                 backoff: options.backoff_min,
                 rng: streams.stream(&format!("peer-dial-{}-{id}", self.node)),
                 seen_alive: false,
+                streams_before_death: 0,
                 sink: sink.clone(),
             };
             tasks.spawn(host::task(dialler.run()));
@@ -283,6 +284,8 @@ struct Dialler<S> {
     rng: ChaCha8Rng,
     /// Whether the peer has been seen alive since it was last reported dead.
     seen_alive: bool,
+    /// The number of streams that the peer had opened when a dial was last refused. They show no new life.
+    streams_before_death: u64,
     sink: S,
 }
 
@@ -312,7 +315,7 @@ impl<S: PeerSink> Dialler<S> {
                     match self.serve(entry, stream).await {
                         ConnectionEnd::Finished => return,
                         ConnectionEnd::Broken => {}
-                        ConnectionEnd::Gone => self.report_dead(),
+                        ConnectionEnd::Gone => self.report_dead(entry),
                     }
                     if self.clock.now() - started >= STABLE_AFTER {
                         self.backoff = self.options.backoff_min;
@@ -320,7 +323,7 @@ impl<S: PeerSink> Dialler<S> {
                 }
                 Err(DialError::Refused(why)) => {
                     tracing::debug!(peer = self.peer, why, "refused");
-                    self.report_dead();
+                    self.report_dead(entry);
                 }
                 Err(DialError::TimedOut(why)) => {
                     tracing::debug!(peer = self.peer, why, "silent");
@@ -338,7 +341,8 @@ impl<S: PeerSink> Dialler<S> {
         }
     }
 
-    fn report_dead(&mut self) {
+    fn report_dead(&mut self, entry: &Peer) {
+        self.streams_before_death = entry.incoming.load(Ordering::Acquire);
         if std::mem::replace(&mut self.seen_alive, false) {
             tracing::info!(peer = self.peer, "the peer's process is gone");
             self.sink.peer_reset(self.peer);
@@ -353,7 +357,7 @@ impl<S: PeerSink> Dialler<S> {
         tokio::select! {
             biased;
             () = entry.stream_opened.notified() => {
-                self.seen_alive = true;
+                self.seen_alive |= entry.incoming.load(Ordering::Acquire) > self.streams_before_death;
                 self.backoff = self.options.backoff_min;
             }
             () = entry.stream_closed.notified(), if self.seen_alive => {}

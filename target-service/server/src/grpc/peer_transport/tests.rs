@@ -1,6 +1,6 @@
 //! Tests of the transport over real sockets, with peers that start, die and go silent.
 
-use std::net::TcpListener;
+use std::{io::Write as _, net::TcpListener};
 
 use chat_node::{Identity, Protocols};
 use chat_state::env::SimDisk;
@@ -138,6 +138,18 @@ fn delivers_in_order_reports_crash_once_and_reconnects() {
     let mut second = TestNode::start(2, TcpListener::bind(&peers[&2]).unwrap(), &peers, PATIENT);
     first.reach(&mut second);
     second.reach(&mut first);
+}
+
+#[test]
+fn crash_is_reported_once_if_the_inbound_stream_ends_first() {
+    let (mut first, listener, _) = first_of_two(PATIENT);
+    let (mut outbound, _) = listener.accept().unwrap();
+    let empty_http2_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    outbound.write_all(&empty_http2_settings).unwrap();
+    drop(listener);
+    drop(first.transport.incoming(2));
+    assert_eq!(first.expect(), SinkEvent::Reset(2));
+    assert_eq!(first.next(Duration::from_millis(200)), None);
 }
 
 #[test]
