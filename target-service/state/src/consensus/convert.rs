@@ -88,9 +88,7 @@ pub fn entry_from_wire(entry: wire::LogEntry) -> Result<eraftpb::Entry, Malforme
             let data = data.or_else(|error| malformed("unencodable membership change", error))?;
             (eraftpb::EntryType::EntryConfChangeV2, data.into())
         }
-        wire::EntryKind::Unspecified | wire::EntryKind::ConfigChange => {
-            return malformed("unknown entry kind", entry.kind);
-        }
+        wire::EntryKind::Unspecified => return malformed("unknown entry kind", entry.kind),
     };
     Ok(eraftpb::Entry {
         entry_type: kind,
