@@ -406,4 +406,8 @@ pub(super) async fn tls_controller_needs_a_trusted_client_certificate() {
         let text = text(&output);
         assert_eq!(text.contains("--allow-program touch"), admitted, "{options}: {text}");
     }
+    let plain = server
+        .bench
+        .output(&["run", "scenario.yaml", "--controller", &server.url]);
+    assert!(text(&plain).contains("serves TLS"), "{}", text(&plain));
 }

@@ -69,6 +69,18 @@ fn planning_is_deterministic_and_seed_overrides() {
 }
 
 #[test]
+fn batch_interval_is_at_most_one_tick() {
+    let read = |interval| {
+        let text = SCENARIO.replace("shards: 2,", &format!("shards: 2, batch_interval: {interval},"));
+        scenario::read("small.yaml", &text)
+            .map(drop)
+            .map_err(|error| error.render(false))
+    };
+    assert_eq!(read("6ms"), Ok(()));
+    assert!(read("7ms").unwrap_err().contains("`7ms` is too long"));
+}
+
+#[test]
 fn recorded_plan_is_complete() {
     let planned = plan(&read(SCENARIO), None, "process").unwrap();
     let json = serde_json::to_value(firedrill::plan::record(&planned).unwrap()).unwrap();

@@ -103,6 +103,27 @@ async fn batch_interval_limits_the_rounds_of_the_event_loop() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn heartbeats_of_streams_share_slots() {
+    let cluster = Cluster::start(3, 1, |_| {});
+    let (a, b) = cluster.two_users().await;
+    let fourth_heartbeat = async |request, delay_ms| {
+        cluster.clock.sleep(Duration::from_millis(delay_ms)).await;
+        let mut stream = cluster.subscribe(request).await;
+        for _ in 0..4 {
+            while !matches!(stream.recv().await.unwrap().unwrap().event, Some(Event::Position(_))) {}
+        }
+        cluster.clock.now()
+    };
+    let times = tokio::join!(
+        fourth_heartbeat(a.subscribe(1, 0), 0),
+        fourth_heartbeat(b.subscribe(1, 0), 125)
+    );
+    for at in <[_; 2]>::from(times) {
+        assert!(at.as_millis() % 250 < 25, "{times:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn open_stream_resumes_after_backpressure() {
     let cluster = Cluster::start(3, 2, |_| {});
     let (a, b) = cluster.two_users().await;
