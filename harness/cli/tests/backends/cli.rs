@@ -42,7 +42,7 @@ impl Scenario {
                 "ready": { "tcp": "client" },
                 "client": "http",
             },
-            "load": [{ "request": { "headers": { "X-Token": "test" } }, "rate": "40/s" }],
+            "load": [{ "request": { "headers": { "X-Token": "test" } }, "rate": "60/s" }],
             "steady_state": { "for": "1s", "timeout": "30s", "require": ["request.success >= 99%", "request.p99 < 1s"] },
             "steps": steps,
             "settle": { "stable_for": "1s", "timeout": "10s" },

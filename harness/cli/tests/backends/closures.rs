@@ -31,10 +31,10 @@ use crate::{
     runner::dir_in,
 };
 
-/// Returns one node of the example store. Operations are of class `put` if they have a read-back, else `request`.
-fn store(class: &str, options: &[&str]) -> Builder {
+/// Returns one node of the example store.
+fn store(options: &[&str]) -> Builder {
     let command = [&program(), "--listen", "{listen:client}", "--data", "{dir}/data"];
-    let store = brief(Cluster::command([&command, options].concat()), class).nodes(1);
+    let store = brief(Cluster::command([&command, options].concat())).nodes(1);
     store.env(ROLE, "store").ready_http("/healthz")
 }
 
@@ -80,7 +80,7 @@ fn in_memory(
 
 /// Both drills run at once and use the same IDs, so state shared between them would show.
 pub(super) async fn example_finds_lost_writes_only_in_buffered_store() -> Result {
-    let drill = |options| acked_writes_survive_a_kill(store("put", options));
+    let drill = |options| acked_writes_survive_a_kill(store(options));
     let (durable, buffered) = tokio::join!(drill(&[]), drill(&["--buffered"]));
     let message = failure(buffered)?;
     assert!(message.contains("check lost-acked is violated"), "{message}");
@@ -103,7 +103,7 @@ pub(super) async fn only_a_definite_failure_is_recorded_as_failed() -> Result {
     };
     // Of the unknown writes, 3 is present and the others are absent. The order of a read-back means nothing.
     let read = async |ids: Vec<u64>| Ok(ids.into_iter().rev().filter(|id| *id == 3 || *id > 12).collect());
-    let run = run_without_faults(store("put", &[]), in_memory(respond, read).timeout(secs(1))).await?;
+    let run = run_without_faults(store(&[]), in_memory(respond, read).timeout(secs(1))).await?;
     run.verdict()?;
     let attempts = &run.analysis().history.systems["main"].attempts;
     let outcomes = |id| Vec::from_iter(attempts.iter().filter(|it| it.id == id).map(|it| it.outcome));
@@ -124,7 +124,7 @@ pub(super) async fn late_foreign_failed_and_repeated_ids_violate_checks() -> Res
         if id == 1 { Err(Failure::definite("no")) } else { Ok(()) }
     };
     let read = async |ids: Vec<u64>| Ok(ids.into_iter().filter(|id| *id != 3).chain([2, 999_999]).collect());
-    let run = run_without_faults(store("put", &[]), in_memory(respond, read).timeout(secs(1))).await?;
+    let run = run_without_faults(store(&[]), in_memory(respond, read).timeout(secs(1))).await?;
     for check in ["lost-acked", "aborted-read", "duplicate-stored", "phantom"] {
         assert_eq!(verdict_of(&run, check), Verdict::Fail, "{check}");
     }
@@ -140,10 +140,7 @@ pub(super) async fn panic_never_passes_even_after_the_timeout() {
         Ok(())
     };
     let operations = in_memory(respond, async |ids| Ok(ids)).timeout(secs(1));
-    let verdict = run_without_faults(store("put", &[]), operations)
-        .await
-        .unwrap()
-        .verdict();
+    let verdict = run_without_faults(store(&[]), operations).await.unwrap().verdict();
     let expected = "operation closure panicked: on purpose";
     let reported = matches!(&verdict, Err(Error::Harness(why)) if why.contains(expected));
     assert!(reported, "{verdict:?}");
@@ -151,7 +148,7 @@ pub(super) async fn panic_never_passes_even_after_the_timeout() {
 
 pub(super) async fn incomplete_read_back_is_inconclusive_whatever_the_checks() {
     let inconclusive = async |operations: Operations, expected: &str| {
-        let system = store("put", &[]).scenario("expect", json!({ "checks": ["liveness"] }));
+        let system = store(&[]).scenario("expect", json!({ "checks": ["liveness"] }));
         let run = run_without_faults(system, operations.read_back_timeout(secs(2))).await;
         assert_inconclusive(&run.unwrap().verdict(), expected);
     };
@@ -165,12 +162,12 @@ pub(super) async fn incomplete_read_back_is_inconclusive_whatever_the_checks() {
 
 pub(super) async fn invalid_and_sparse_workloads_do_not_pass() -> Result {
     let operations = || Operations::per_second(5, |_| async { Ok(()) });
-    let cluster = store("put", &[]).start().await?;
+    let cluster = store(&[]).start().await?;
     let not_empty = cluster.load(operations().read_back(|| async { Ok([1, 2]) }));
     let error = not_empty.start().await.unwrap_err();
     assert!(error.to_string().contains("returned 2 IDs before"), "{error}");
 
-    let cluster = store("request", &[]).start().await?;
+    let cluster = store(&[]).start().await?;
     assert_rejected(cluster.client_address("n9"), r#"["n1"]"#);
     assert_rejected(cluster.load(Request::per_second(60)).start().await, "needs `client`");
     let both = cluster.load(operations()).and(Request::per_second(60));
@@ -185,7 +182,7 @@ pub(super) async fn invalid_and_sparse_workloads_do_not_pass() -> Result {
 #[tokio::main(flavor = "current_thread")]
 pub(super) async fn load_continues_while_the_test_blocks_and_reports_unchecked_loss() -> Result {
     let budget = json!({ "slo": ["request.success > 50%"] });
-    let cluster = store("request", &[]).scenario("expect", budget).start().await?;
+    let cluster = store(&[]).scenario("expect", budget).start().await?;
     let address = cluster.client_address("n1")?;
     let (sender, ids) = mpsc::channel();
     let pings = Operations::per_second(60, async move |id| {
@@ -202,7 +199,7 @@ pub(super) async fn load_continues_while_the_test_blocks_and_reports_unchecked_l
 
 /// Lets 100 operations fail once the wait for recovery has returned. Then ends the drill, with `finish` or without.
 async fn relapse_after_the_wait(finishes: bool) -> Result {
-    let cluster = store("request", &[]).start().await?;
+    let cluster = store(&[]).start().await?;
     let failures = Arc::new(Mutex::new(0_u32));
     let left = Arc::clone(&failures);
     let operations = Operations::per_second(60, async move |_| {
@@ -234,9 +231,7 @@ pub(super) async fn relapse_after_the_wait_for_recovery_fails_the_drill() {
 
 /// The fault blocks peer traffic, which must not count as evidence for the client plane.
 pub(super) async fn fault_that_the_closure_bypasses_is_inconclusive() -> Result {
-    let system = brief(Cluster::command([program()]), "request")
-        .nodes(2)
-        .ready_tcp("client");
+    let system = brief(Cluster::command([program()])).nodes(2).ready_tcp("client");
     let system = system.env(ROLE, "gossip {listen:client} {listen:peer} {index} {peers}");
     let cluster = system.ports(["client", "peer"]).peers("{address:peer}").start().await?;
     let address = cluster.addresses("n1")[0];

@@ -32,21 +32,15 @@ use crate::{
     runner::{dir_in, drill_name},
 };
 
-/// Names the drill, and shortens and loosens it for a busy machine. `class` is that of its load.
-pub(super) fn brief(system: Builder, class: &str) -> Builder {
-    // With the default limits, a busy host's delays would count as an outage.
-    let require = [format!("{class}.success >= 99%"), format!("{class}.p99 < 1s")];
-    let system = system.scenario("steady_state", json!({ "require": require, "timeout": "60s" }));
+/// Names the drill and shortens it.
+pub(super) fn brief(system: Builder) -> Builder {
     let system = system.scenario("status_interval", "100ms");
     system.name(&drill_name()).lag_p99(secs(1)).hold(secs(1))
 }
 
 /// Configures two echo nodes.
 pub(super) fn two_nodes(system: Builder) -> Builder {
-    brief(system, "request")
-        .nodes(2)
-        .ready_tcp("client")
-        .client(Client::Tcp)
+    brief(system).nodes(2).ready_tcp("client").client(Client::Tcp)
 }
 
 fn echo_cluster(backend: &str) -> Builder {
@@ -57,7 +51,7 @@ fn echo_cluster(backend: &str) -> Builder {
 }
 
 fn pings() -> Request {
-    let pings = Request::per_second(40).send("ping\n").expect("ping");
+    let pings = Request::per_second(60).send("ping\n").expect("ping");
     pings.timeout(millis(500))
 }
 
@@ -92,13 +86,10 @@ pub(super) async fn redis_example_keeps_acked_writes_only_with_aof(has_aof: bool
 }
 
 pub(super) async fn chat_recovers_in_containers() -> Result {
-    let baseline = json!({ "require": ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"], "timeout": "60s" });
-    let system = brief(firedrill_chat::cluster(), "send")
-        .backend("docker")
-        .field("shards", 1);
+    let system = brief(firedrill_chat::cluster()).backend("docker").field("shards", 1);
     let system = system.program(env!("CARGO_BIN_EXE_firedrill"));
-    let cluster = system.scenario("steady_state", baseline).start().await?;
-    let load = cluster.load(SendMessages::per_second(30).users(8)).start().await?;
+    let cluster = system.start().await?;
+    let load = cluster.load(SendMessages::per_second(60).users(20)).start().await?;
     load.steady(secs(1)).await?;
     let isolated = cluster.isolate(Target::Leader, Plane::Peer).await?;
     let recovery = isolated.recovered(secs(60)).await?;
@@ -117,7 +108,7 @@ pub(super) async fn concurrent_drills_heal_when_closure_ends(backend: &str) -> R
 pub(super) async fn kill_during_closure(system: Builder) -> Result {
     let cluster = system.start().await?;
     let address = cluster.addresses("n1")[0];
-    let load = cluster.load(pings().probe(20)).start().await?;
+    let load = cluster.load(pings().probe(50)).start().await?;
     load.steady(secs(1)).await?;
     let recovery = cluster.during(Kill(n1()), async |fault| {
         assert!(TcpStream::connect(address).is_err(), "the node is down");

@@ -78,8 +78,8 @@ fn tests() -> Vec<Test> {
         listed_services_start_and_are_restarted_after_kills);
     add!([Etcd, Fuse], etcd: keeps_acked_writes_over_power_loss);
     add!([RedisImage], attached: fault_that_something_else_ends_is_inconclusive, project_confines_and_admits_one_run);
-    add!([Docker, Processor], drills: chat_recovers_in_containers);
-    add!([Processor], drills: kill_leader_example_passes);
+    add!([Docker, WholeHost], drills: chat_recovers_in_containers);
+    add!([WholeHost], drills: kill_leader_example_passes);
     add!([Processor], telemetry: run_joins_the_callers_trace_and_export_repeats_its_spans);
     for persists in [false, true] {
         add!([Redis, Processor], drills(persists): redis_example_keeps_acked_writes_only_with_aof);

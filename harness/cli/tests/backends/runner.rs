@@ -38,6 +38,8 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 pub(crate) enum Need {
     /// A whole processor, as a cluster of the chat service or a high rate does.
     Processor,
+    /// No other test beside it.
+    WholeHost,
     Docker,
     RedisImage,
     Compose,
@@ -53,6 +55,7 @@ pub(crate) enum Need {
 impl Need {
     fn shares(self) -> u32 {
         match self {
+            Self::WholeHost => u32::MAX,
             Self::Processor => 4,
             Self::Compose | Self::Etcd => 2,
             _ => 1,
@@ -67,7 +70,7 @@ impl Need {
             help.is_err().then(|| format!("{name} is not installed"))
         };
         match self {
-            Self::Processor => None,
+            Self::Processor | Self::WholeHost => None,
             Self::Docker => docker(&[]),
             Self::RedisImage => docker(&[crate::compose::IMAGE]),
             Self::Compose => Self::RedisImage.missing().or_else(crate::compose::missing),

@@ -36,7 +36,7 @@ fn redis() -> ContainerRequest<GenericImage> {
 }
 
 fn store(builder: Builder) -> Builder {
-    brief(builder, "put").client(Client::Redis)
+    brief(builder).client(Client::Redis)
 }
 
 /// Sends an inline command and returns the last line of the reply.
