@@ -568,21 +568,28 @@ fn unconfirmed_heal_is_inconclusive() {
 }
 
 #[test]
-fn reports_generator_shedding() {
-    let mut shedding = script().events();
-    for (number, event) in shedding.iter_mut().enumerate() {
-        if let Event::Op(op) = event
-            && number % 20 == 0
-            && op.attempt == 1
-            && op.last
-        {
-            op.outcome = Outcome::Shed;
+fn reports_generator_shedding_with_its_cause() {
+    for (code, cause) in [
+        ("behind_schedule", "it was the bottleneck, and sent at most "),
+        ("in_flight_max", "raise `in_flight_max`"),
+        ("no_socket", "ran out of descriptors"),
+    ] {
+        let mut shedding = script().events();
+        for (number, event) in shedding.iter_mut().enumerate() {
+            if let Event::Op(op) = event
+                && number % 20 == 0
+                && op.attempt == 1
+                && op.last
+            {
+                (op.outcome, op.error) = (Outcome::Shed, Some(code.to_owned()));
+            }
         }
+        let limit = with_plan(script(), "/validity/shed_percent", json!(0.0001));
+        let shedding = analyze_events(limit.header(), shedding, None);
+        assert!(shedding.load.shed > 0);
+        assert_reason(&shedding, "shed");
+        assert_reason(&shedding, cause);
     }
-    let limit = with_plan(script(), "/validity/shed_percent", json!(0.0001));
-    let shedding = analyze_events(limit.header(), shedding, None);
-    assert!(shedding.load.shed > 0);
-    assert_reason(&shedding, "shed");
 }
 
 #[test]

@@ -5,11 +5,17 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
-    history::{Class, FaultOutcome, HarnessKind, History, NodeUnreachable, Phase, ProcessChange, Unreachable},
+    history::{
+        Class, ErrorCode, FaultOutcome, HarnessKind, History, NodeUnreachable, Outcome, Phase, ProcessChange,
+        Unreachable,
+    },
 };
 use firedrill_recovery::{Measurement, SystemRecovery};
 
-use crate::{cross_check, load::LoadSummary};
+use crate::{
+    cross_check,
+    load::{LoadSummary, load_operations},
+};
 
 /// An outage that no fault explains is a validity problem if it lasts at least this long.
 const UNEXPLAINED_MIN: Duration = Duration::from_millis(250);
@@ -104,10 +110,36 @@ fn check_shedding(history: &History, load: &LoadSummary, problems: &mut Vec<Stri
     let shed = load.shed as f64 / load.offered.max(1) as f64;
     if shed > shed_max {
         problems.push(format!(
-            "the generator shed {:.2} % of the operations, the limit is {:.2} %",
+            "the generator shed {:.2} % of the operations, the limit is {:.2} %{}",
             shed * 100.0,
-            shed_max * 100.0
+            shed_max * 100.0,
+            shedding_cause(history).map_or_else(String::new, |cause| format!(": {cause}"))
         ));
+    }
+}
+
+/// Describes the most frequent reason why operations were shed, with the remedy.
+fn shedding_cause(history: &History) -> Option<String> {
+    let (mut codes, mut sent_by_second) = (BTreeMap::<_, u64>::new(), BTreeMap::<_, u64>::new());
+    for operation in load_operations(history) {
+        if operation.outcome != Outcome::Shed {
+            *sent_by_second.entry(operation.sent.0 / 1_000_000_000).or_default() += 1;
+        } else {
+            *codes
+                .entry(operation.error.as_deref().and_then(ErrorCode::of))
+                .or_default() += 1;
+        }
+    }
+    let peak = sent_by_second.into_values().max().unwrap_or(0);
+    match codes.into_iter().max_by_key(|(_, count)| *count)?.0? {
+        ErrorCode::BehindSchedule => Some(format!(
+            "it was the bottleneck, and sent at most {peak} per second; lower the rate, or give it more processor time"
+        )),
+        ErrorCode::InFlightMax => Some("too many were in flight; raise `in_flight_max`, or lower `timeout`".to_owned()),
+        ErrorCode::NoSocket => {
+            Some("it ran out of descriptors or local ports; raise `ulimit -Hn`, or lower the rate".to_owned())
+        }
+        ErrorCode::Deadline | ErrorCode::Status(_) => None,
     }
 }
 

@@ -59,10 +59,8 @@ impl Route {
 
     /// Returns the error of an attempt that reached its deadline, and clears it for the next.
     pub fn take_timeout_reason(&self) -> Cow<'static, str> {
-        lock(&self.timeout_reason)
-            .take()
-            .unwrap_or_else(|| ErrorCode::Deadline.to_string())
-            .into()
+        let reason = lock(&self.timeout_reason).take();
+        reason.unwrap_or_else(|| ErrorCode::Deadline.to_string()).into()
     }
 
     /// Records when the current attempt began, if the client had to queue it.
@@ -70,9 +68,10 @@ impl Route {
         *lock(&self.sent) = Some(at);
     }
 
-    /// Returns that time and clears it for the next attempt.
-    pub(crate) fn take_sent(&self) -> Option<Nanos> {
-        lock(&self.sent).take()
+    /// Returns the node of the latest attempt and that time, and clears the route for the next.
+    pub(crate) fn end_attempt(&self) -> (Option<String>, Option<Nanos>) {
+        lock(&self.timeout_reason).take();
+        (self.take_node(), lock(&self.sent).take())
     }
 }
 

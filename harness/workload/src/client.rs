@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use firedrill_core::history::{Outcome, ReadItem};
+use firedrill_core::history::{ErrorCode, Outcome, ReadItem};
 
 use crate::balancer::{Balancer, Route};
 
@@ -56,11 +56,11 @@ impl CallFailure {
 
     /// Returns the outcome to record in the history.
     #[must_use]
-    pub const fn outcome(&self) -> Outcome {
-        if self.definitely_failed {
-            Outcome::Failed
-        } else {
-            Outcome::Unknown
+    pub fn outcome(&self) -> Outcome {
+        match (self.definitely_failed, ErrorCode::of(&self.reason)) {
+            (true, Some(ErrorCode::NoSocket)) => Outcome::Shed,
+            (true, _) => Outcome::Failed,
+            (false, _) => Outcome::Unknown,
         }
     }
 }
@@ -182,7 +182,7 @@ pub trait OpClient: Send + Sync + 'static {
         None
     }
 
-    /// Creates what the system needs to hold `logs`. Called once, before the first operation.
+    /// Creates what the system needs to hold `logs`, and what the client opens ahead of the load. Called once, before the first operation.
     ///
     /// # Errors
     /// Returns the reason why that failed.

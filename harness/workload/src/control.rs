@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -81,6 +81,7 @@ pub struct WorkloadControl {
     applied_factor: watch::Sender<Option<(f64, Nanos)>>,
     /// Number of operations dispatched from the scaled schedules.
     dispatched: watch::Sender<u64>,
+    is_overloaded: AtomicBool,
     restart: watch::Sender<ClientRestart>,
     /// Counts of all devices, those that acknowledged the last restart, and those that it affected.
     devices: AtomicU64,
@@ -97,6 +98,7 @@ impl Default for WorkloadControl {
             requested_factor: watch::Sender::new(1.0),
             applied_factor: watch::Sender::default(),
             dispatched: watch::Sender::new(0),
+            is_overloaded: AtomicBool::new(false),
             restart: watch::Sender::default(),
             devices: AtomicU64::new(0),
             acknowledged: watch::Sender::new(0),
@@ -276,7 +278,19 @@ impl WorkloadControl {
 
     /// Counts one operation dispatched from a scaled schedule.
     pub(crate) fn dispatched(&self) {
-        self.dispatched.send_modify(|count| *count += 1);
+        self.dispatched.send_if_modified(|count| {
+            *count += 1;
+            self.dispatched.receiver_count() > 0
+        });
+    }
+
+    pub(crate) fn set_overloaded(&self, is_overloaded: bool) {
+        self.is_overloaded.store(is_overloaded, Ordering::Relaxed);
+    }
+
+    /// Returns whether the dispatcher is so far behind its schedule that operations must be shed.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.is_overloaded.load(Ordering::Relaxed)
     }
 
     /// Registers a device and returns its receiver for restarts.

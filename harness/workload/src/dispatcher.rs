@@ -1,28 +1,38 @@
 //! Dispatches operations at their scheduled times, and provides the runtimes that execute them.
 //!
-//! On the real clock a dedicated thread sleeps until each instant, because runtime timers have millisecond resolution
-//! and fire late under load. On a virtual clock the dispatcher is a task. It never waits for a response.
+//! The dispatcher is a task of the runtime that sends, so an operation needs no wake-up of another thread. On the real
+//! clock it waits on a kernel timer, because the runtime's has millisecond resolution. It never waits for a response.
 
 use std::{
     future::Future,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    io,
+    os::fd::{AsFd as _, AsRawFd, RawFd},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use firedrill_core::base::{RunClock, lower_priority, set_realtime_priority};
+use firedrill_core::base::{Nanos, RunClock, lock, lower_priority, set_realtime_priority};
+use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use tokio::{
+    io::{Interest, unix::AsyncFd},
     runtime::{Builder, Handle, Runtime},
     sync::watch,
+    task::AbortHandle,
 };
 
 use crate::{WorkloadControl, WorkloadError, schedule::MergedSchedules};
 
-/// Longest time that the dispatcher thread sleeps before checking for a stop.
-const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// Worker threads per executor.
+/// The least time between two wake-ups. At a high rate, waking for each operation would cost more than sending it.
+const WAKE_INTERVAL_MIN: Duration = Duration::from_micros(250);
+/// Operations dispatched in a row before the earlier ones and their responses get a turn.
+const BATCH: u32 = 32;
+/// An operation that is dispatched within this time shows that the dispatcher keeps up.
+const ON_TIME: Duration = Duration::from_millis(2);
+/// The generator is overloaded while it is this late, after it has been behind for `OVERLOAD_OPERATIONS` in a row. A
+/// short stall of the host, or any stall at a low rate, only delays operations.
+const OVERLOAD_LAG: Duration = Duration::from_millis(100);
+const OVERLOAD_OPERATIONS: u32 = 1000;
+/// Maximum worker threads per executor.
 const WORKERS: usize = 2;
 /// Niceness added to listener threads. Under contention they get about half the CPU share of senders.
 const LISTENERS_NICE: i32 = 3;
@@ -40,7 +50,7 @@ impl Executor {
     /// # Errors
     /// Fails if threads cannot be started.
     pub fn new(clock: &RunClock) -> Result<Self, WorkloadError> {
-        Self::of(clock, "load", 0, WORKERS)
+        Self::of(clock, "load", 0)
     }
 
     /// Creates the executor for listening devices. Its lower priority keeps a reconnect storm from delaying sends.
@@ -48,9 +58,7 @@ impl Executor {
     /// # Errors
     /// Fails if threads cannot be started.
     pub fn for_listeners(clock: &RunClock) -> Result<Self, WorkloadError> {
-        // Threads that share a processor only wake each other.
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        Self::of(clock, "devices", LISTENERS_NICE, (processors / 2).clamp(1, WORKERS))
+        Self::of(clock, "devices", LISTENERS_NICE)
     }
 
     /// Creates the executor for the caller's closures, with a pool of up to `threads` blocking threads. They have
@@ -65,13 +73,16 @@ impl Executor {
     }
 
     /// Creates a dedicated runtime or, on a virtual clock, uses the current one.
-    fn of(clock: &RunClock, name: &str, nicer_by: i32, workers: usize) -> Result<Self, WorkloadError> {
+    fn of(clock: &RunClock, name: &str, nicer_by: i32) -> Result<Self, WorkloadError> {
         if clock.is_virtual() {
             return Ok(Self {
                 handle: Handle::current(),
                 owned: None,
             });
         }
+        // Threads that share a processor only wake each other, and the system under test needs processors too.
+        let processors = std::thread::available_parallelism().map_or(1, usize::from);
+        let workers = (processors / 2).clamp(1, WORKERS);
         let set_priority = move || match nicer_by {
             0 => set_realtime_priority(),
             by => lower_priority(by),
@@ -123,12 +134,12 @@ impl Drop for Executor {
     }
 }
 
+type Submit = Box<dyn FnMut(Nanos, usize) + Send>;
+
 /// A running dispatcher. It stops when dropped.
-#[derive(Debug)]
 pub struct Dispatcher {
-    stop: Arc<AtomicBool>,
-    thread: Option<std::thread::JoinHandle<()>>,
-    task: Option<tokio::task::AbortHandle>,
+    submit: Arc<Mutex<Option<Submit>>>,
+    task: AbortHandle,
 }
 
 impl Dispatcher {
@@ -136,82 +147,127 @@ impl Dispatcher {
     /// block. Scaled schedules follow the rate factor of `control`.
     ///
     /// # Errors
-    /// Fails if threads cannot be started.
+    /// Fails if the timer cannot be created.
     pub fn start(
         executor: &Executor,
         clock: RunClock,
         mut schedules: MergedSchedules,
         control: Arc<WorkloadControl>,
-        mut submit: impl FnMut(firedrill_core::base::Nanos, usize) + Send + 'static,
+        submit: impl FnMut(Nanos, usize) + Send + 'static,
     ) -> Result<Self, WorkloadError> {
-        let stop = Arc::new(AtomicBool::new(false));
-        let mut paced = RateFollower::new(control, &clock);
-        if clock.is_virtual() {
-            let task = executor.handle.spawn(async move {
-                while let Some(due) = schedules.next_due() {
-                    let due_now = tokio::select! {
-                        biased;
-                        () = clock.sleep_until(due) => true,
-                        // This cannot fail, because `paced` keeps the sender alive.
-                        _ = paced.requested_factor.changed() => false,
-                    };
-                    if due_now {
-                        let Some((at, number)) = schedules.take() else { break };
-                        paced.count_dispatched(&schedules, number);
-                        submit(at, number);
-                    } else {
-                        paced.follow(&mut schedules, clock.now());
+        let timer = Timer::new(clock, &executor.handle);
+        let mut timer = timer.map_err(|e| WorkloadError::context("failed to create the dispatcher's timer", e))?;
+        let submit = Arc::new(Mutex::new(Some(Box::new(submit) as Submit)));
+        let (shared, mut paced) = (Arc::clone(&submit), RateFollower::new(control, &clock));
+        let task = executor.handle.spawn(async move {
+            let mut behind: u32 = 0;
+            while let Some(due) = schedules.next_due() {
+                tokio::select! {
+                    biased;
+                    () = timer.until(due) => {}
+                    // This cannot fail, because `paced` keeps the sender alive.
+                    _ = paced.requested_factor.changed() => {
+                        paced.follow(&mut schedules, clock.now().min(due));
+                        continue;
                     }
                 }
-            });
-            return Ok(Self {
-                stop,
-                thread: None,
-                task: Some(task.abort_handle()),
-            });
-        }
-        let stopped = Arc::clone(&stop);
-        let thread = std::thread::Builder::new()
-            .name("release".to_owned())
-            .spawn(move || {
-                minimize_timer_slack();
-                set_realtime_priority();
-                while let Some(due) = schedules.next_due().filter(|_| !stopped.load(Ordering::Relaxed)) {
-                    let now = clock.now();
-                    if now < due && paced.requested_factor.has_changed().unwrap_or(false) {
-                        paced.follow(&mut schedules, now);
-                    } else if now < due {
-                        clock.block_until(due.min(now.plus(STOP_CHECK_INTERVAL)));
-                    } else if let Some((at, number)) = schedules.take() {
-                        paced.count_dispatched(&schedules, number);
-                        submit(at, number);
-                    }
+                let Some((at, number)) = schedules.take() else { break };
+                let lag = clock.now().since(at);
+                behind = if lag > ON_TIME { behind.saturating_add(1) } else { 0 };
+                (paced.control).set_overloaded(lag > OVERLOAD_LAG && behind > OVERLOAD_OPERATIONS);
+                paced.count_dispatched(&schedules, number);
+                if let Some(submit) = &mut *lock(&shared) {
+                    submit(at, number);
                 }
-            })
-            .map_err(|e| WorkloadError::context("failed to start the dispatcher thread", e))?;
-        Ok(Self {
-            stop,
-            thread: Some(thread),
-            task: None,
-        })
+            }
+        });
+        let task = task.abort_handle();
+        Ok(Self { submit, task })
     }
 
-    /// Stops dispatching. Blocks for at most one stop-check interval.
+    /// Stops dispatching. Nothing is submitted once this returns.
     pub fn stop(&mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        if let Some(thread) = self.thread.take() {
-            // A panic in the thread has already been printed, and the schedule has stopped either way.
-            let _ended = thread.join();
-        }
-        if let Some(task) = self.task.take() {
-            task.abort();
-        }
+        lock(&self.submit).take();
+        self.task.abort();
     }
 }
 
 impl Drop for Dispatcher {
     fn drop(&mut self) {
         self.stop();
+    }
+}
+
+impl std::fmt::Debug for Dispatcher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Dispatcher")
+    }
+}
+
+/// Waits for instants of the run clock.
+struct Timer {
+    clock: RunClock,
+    /// `None` on a virtual clock.
+    alarm: Option<AsyncFd<Alarm>>,
+    woke: Nanos,
+    /// Instants since the task last let others run.
+    in_a_row: u32,
+}
+
+struct Alarm(TimerFd);
+
+impl AsRawFd for Alarm {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_fd().as_raw_fd()
+    }
+}
+
+impl Timer {
+    fn new(clock: RunClock, runtime: &Handle) -> io::Result<Self> {
+        let _runtime = runtime.enter();
+        let alarm = (!clock.is_virtual()).then(|| {
+            let timer = TimerFd::new(
+                ClockId::CLOCK_MONOTONIC,
+                TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC,
+            )?;
+            // SAFETY: `Alarm` owns its descriptor and never replaces it.
+            io::Result::Ok(unsafe { AsyncFd::register_with_interest(Alarm(timer), Interest::READABLE) }?)
+        });
+        Ok(Self {
+            clock,
+            alarm: alarm.transpose()?,
+            woke: Nanos(0),
+            in_a_row: 0,
+        })
+    }
+
+    /// Returns once `due` has come, and never earlier.
+    async fn until(&mut self, due: Nanos) {
+        let Some(alarm) = &self.alarm else {
+            return self.clock.sleep_until(due).await;
+        };
+        if due > self.woke {
+            let at = due.max(self.woke.plus(WAKE_INTERVAL_MIN));
+            let monotonic = Duration::from_nanos(self.clock.origin_monotonic_ns().saturating_add(at.0));
+            while self.clock.now() < at {
+                self.in_a_row = 0;
+                let expiration = Expiration::OneShot(monotonic.into());
+                let is_set = (alarm.get_ref().0).set(expiration, TimerSetTimeFlags::TFD_TIMER_ABSTIME);
+                if is_set.is_ok()
+                    && let Ok(mut ready) = alarm.readable().await
+                {
+                    ready.clear_ready();
+                } else {
+                    self.clock.sleep_until(at).await;
+                }
+            }
+            self.woke = self.clock.now();
+        }
+        self.in_a_row += 1;
+        if self.in_a_row > BATCH {
+            self.in_a_row = 0;
+            tokio::task::yield_now().await;
+        }
     }
 }
 
@@ -233,7 +289,7 @@ impl RateFollower {
         }
     }
 
-    fn follow(&mut self, schedules: &mut MergedSchedules, now: firedrill_core::base::Nanos) {
+    fn follow(&mut self, schedules: &mut MergedSchedules, now: Nanos) {
         let factor = *self.requested_factor.borrow_and_update();
         schedules.pace(factor, now);
         self.control.set_applied_factor(Some((factor, now)));
@@ -249,22 +305,13 @@ impl RateFollower {
 impl Drop for RateFollower {
     fn drop(&mut self) {
         self.control.set_applied_factor(None);
-    }
-}
-
-/// Minimises this thread's timer slack, which by default delays wake-ups by up to 50 µs.
-fn minimize_timer_slack() {
-    #[cfg(target_os = "linux")]
-    if let Err(error) = nix::sys::prctl::set_timerslack(1) {
-        tracing::debug!(%error, "timers keep their default slack");
+        self.control.set_overloaded(false);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
-
-    use firedrill_core::base::{Nanos, RngStreams};
+    use firedrill_core::base::RngStreams;
 
     use super::*;
     use crate::{Schedule, ScheduleSpec};
@@ -316,6 +363,30 @@ mod tests {
             .map(|n| (Nanos::from_millis(n * 10), Nanos::from_millis(n * 10)))
             .collect();
         assert_eq!(*submitted, expected);
+    }
+
+    #[test]
+    fn dispatcher_that_is_behind_lets_operations_run_and_stops_at_once() {
+        let clock = RunClock::start();
+        let executor = Executor::new(&clock).expect("threads");
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let (handle, submitted) = (executor.handle().clone(), Arc::new(Mutex::new(0)));
+        let count = Arc::clone(&submitted);
+        // Each submission takes longer than the time until the next.
+        let submit = move |_, _| {
+            clock.block_until(clock.now().plus(Duration::from_micros(100)));
+            *lock(&count) += 1;
+            let sender = sender.clone();
+            handle.spawn(async move { sender.send(()) });
+        };
+        let schedules = schedules(clock.now(), 1e5);
+        let mut dispatch = Dispatcher::start(&executor, clock, schedules, Arc::default(), submit).expect("started");
+        for _ in 0..200 {
+            receiver.recv_timeout(Duration::from_secs(30)).expect("operations run");
+        }
+        dispatch.stop();
+        let at_stop = *lock(&submitted);
+        assert_eq!(200 + receiver.iter().count(), at_stop);
     }
 
     #[test]

@@ -12,7 +12,9 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock, lock},
-    history::{Class, Event, Header, Operation, Outcome, Recorder, Subject, TraceIds, Trigger, is_application_error},
+    history::{
+        Class, ErrorCode, Event, Header, Operation, Outcome, Recorder, Subject, TraceIds, Trigger, is_application_error,
+    },
 };
 use tokio::sync::watch;
 
@@ -112,7 +114,10 @@ pub struct InFlightGuard(Arc<Engine>);
 
 impl Drop for InFlightGuard {
     fn drop(&mut self) {
-        self.0.in_flight.send_modify(|count| *count -= 1);
+        self.0.in_flight.send_if_modified(|count| {
+            *count -= 1;
+            *count == 0 && self.0.in_flight.receiver_count() > 0
+        });
     }
 }
 
@@ -184,14 +189,34 @@ impl Engine {
         lock(&self.meter)
     }
 
-    /// Admits an operation, or returns `None` if `max` are already in flight.
-    pub fn try_admit(self: &Arc<Self>, max: u64) -> Option<InFlightGuard> {
-        let admitted = self.in_flight.send_if_modified(|count| {
-            let has_capacity = *count < max;
-            *count += u64::from(has_capacity);
-            has_capacity
+    /// Admits a scheduled operation. Records it as shed instead if `max` are in flight, or if the generator is
+    /// overloaded. A probe is never shed.
+    pub fn admit(self: &Arc<Self>, intent: &Intent, max: u64) -> Option<InFlightGuard> {
+        let code = if intent.probe {
+            return Some(self.enter());
+        } else if self.control.is_overloaded() {
+            ErrorCode::BehindSchedule
+        } else if *self.in_flight.borrow() >= max {
+            ErrorCode::InFlightMax
+        } else {
+            return Some(self.enter());
+        };
+        let now = self.clock.now();
+        let mut operation = self.operation(intent, 1, now);
+        (operation.outcome, operation.error, operation.last) = (Outcome::Shed, Some(code.to_string()), true);
+        self.meter().ended(intent.class, Outcome::Shed, intent.intended, now);
+        self.recorder.record(Event::Op(operation));
+        None
+    }
+
+    /// Counts work that is never shed as in flight.
+    pub fn enter(self: &Arc<Self>) -> InFlightGuard {
+        // Only the return to zero is waited for.
+        self.in_flight.send_if_modified(|count| {
+            *count += 1;
+            false
         });
-        admitted.then(|| InFlightGuard(Arc::clone(self)))
+        InFlightGuard(Arc::clone(self))
     }
 
     /// Disables retries, so that each operation's current attempt is its last.
@@ -208,17 +233,6 @@ impl Engine {
         let mut in_flight = self.in_flight.subscribe();
         // This cannot fail, because `self` owns the sender.
         let _idle = in_flight.wait_for(|count| *count == 0).await;
-    }
-
-    /// Records an operation that was shed at the in-flight limit.
-    pub fn shed(&self, intent: &Intent) {
-        let now = self.clock.now();
-        let mut operation = self.operation(intent, 1, now);
-        operation.outcome = Outcome::Shed;
-        operation.error = Some("no room".to_owned());
-        operation.last = true;
-        self.meter().ended(intent.class, Outcome::Shed, intent.intended, now);
-        self.recorder.record(Event::Op(operation));
     }
 
     /// Runs an operation, retrying according to `policy`. Each attempt is recorded when it ends.
@@ -266,20 +280,23 @@ impl Engine {
             if attempt == 1 && !Self::is_setup(intent) {
                 self.meter().lagged(operation.sent.since(intent.intended));
             }
-            lock(&self.open).insert((intent.id, attempt), operation.clone());
+            lock(&self.open).insert((intent.id, attempt), operation);
             let answer = tokio::time::timeout(policy.timeout, ATTEMPT.scope(context, async { call().await }));
-            let answer = answer.await.ok();
-            let timeout_reason = route.take_timeout_reason();
-            let attempt_result = answer.unwrap_or_else(|| AttemptResult::failed(CallFailure::unknown(timeout_reason)));
-            operation.node = route.take_node();
-            operation.sent = route.take_sent().unwrap_or(operation.sent);
+            let timed_out = |_| AttemptResult::failed(CallFailure::unknown(route.take_timeout_reason()));
+            let attempt_result = answer.await.unwrap_or_else(timed_out);
             let wait = match &attempt_result.result {
                 Err(failure) if idempotent || failure.definitely_failed => {
                     self.retry_delay(intent, policy, attempt + 1, failure)
                 }
                 _ => None,
             };
-            self.ended(operation, &attempt_result, wait.is_none());
+            let (node, sent) = route.end_attempt();
+            // If it is missing, it was abandoned and has been recorded as unknown.
+            let open = lock(&self.open).remove(&(intent.id, attempt));
+            if let Some(mut operation) = open {
+                (operation.node, operation.sent) = (node, sent.unwrap_or(operation.sent));
+                self.ended(operation, &attempt_result, wait.is_none());
+            }
             match (attempt_result.result, wait) {
                 (Err(_), Some(wait)) => self.clock.sleep(wait).await,
                 (result, _) => {
@@ -332,10 +349,6 @@ impl Engine {
     }
 
     fn ended<A: Response>(&self, mut operation: Operation, attempt_result: &AttemptResult<A>, last: bool) {
-        if lock(&self.open).remove(&(operation.id, operation.attempt)).is_none() {
-            // It was abandoned and has been recorded as unknown.
-            return;
-        }
         operation.done = self.clock.now();
         operation.last = last;
         operation.answered_by.clone_from(&attempt_result.answered_by);
@@ -407,7 +420,6 @@ impl Engine {
         last: bool,
     ) {
         let operation = self.operation(intent, attempt, sent);
-        lock(&self.open).insert((intent.id, attempt), operation.clone());
         let attempt_result = AttemptResult {
             result: ended.map_err(Clone::clone),
             answered_by: None,

@@ -132,8 +132,8 @@ impl Meter {
         p99_ms(&self.lag_us)
     }
 
-    /// Returns the statistics of each class at `now`.
-    pub(crate) fn progress(&mut self, now: Nanos) -> BTreeMap<Class, ClassProgress> {
+    /// Returns the operations of each class that are recent at `now`.
+    pub(crate) fn recent(&mut self, now: Nanos) -> Recent {
         let from = now.minus(RECENT);
         let classes = self.classes.iter_mut().map(|(class, meter)| {
             // Entries are nearly in time order; one that is slightly out of order just expires slightly late.
@@ -141,7 +141,22 @@ impl Meter {
                 meter.recent.pop_front();
             }
             let overdue = (*class == Class::Deliver).then(|| self.deliveries.overdue(now));
-            (*class, meter.progress(now, from, &overdue.unwrap_or_default()))
+            (*class, meter.recent(now, from, &overdue.unwrap_or_default()))
+        });
+        Recent(classes.collect())
+    }
+}
+
+/// The statistics of each class, with the latencies whose percentiles are still missing. Sorting them while the meter is
+/// locked would delay the load.
+pub(crate) struct Recent(Vec<(Class, (ClassProgress, Vec<Duration>))>);
+
+impl Recent {
+    pub(crate) fn summarize(self) -> BTreeMap<Class, ClassProgress> {
+        let classes = self.0.into_iter().map(|(class, (mut progress, mut took))| {
+            took.sort_unstable();
+            [progress.p50_ms, progress.p99_ms] = [50, 99].map(|percent| percentile(&took, percent).map(millis));
+            (class, progress)
         });
         classes.collect()
     }
@@ -149,27 +164,21 @@ impl Meter {
 
 impl ClassMeter {
     #[expect(clippy::cast_precision_loss, reason = "far below 2^52")]
-    fn progress(&self, now: Nanos, from: Nanos, overdue: &[Duration]) -> ClassProgress {
-        let ok: Vec<Duration> = self.recent.iter().filter_map(|ended| ended.ok).collect();
-        let hanging: Vec<Duration> = self
-            .open
-            .range(..from)
-            .flat_map(|(intended, count)| std::iter::repeat_n(now.since(*intended), *count))
-            .chain(overdue.iter().copied())
-            .collect();
-        let all = self.recent.len() + hanging.len();
-        let served = ok.len();
-        let mut took = ok;
-        took.extend(hanging);
-        took.sort_unstable();
-        ClassProgress {
+    fn recent(&self, now: Nanos, from: Nanos, overdue: &[Duration]) -> (ClassProgress, Vec<Duration>) {
+        let mut took = Vec::with_capacity(self.recent.len());
+        took.extend(self.recent.iter().filter_map(|ended| ended.ok));
+        let served = took.len();
+        let hanging = self.open.range(..from);
+        took.extend(hanging.flat_map(|(intended, count)| std::iter::repeat_n(now.since(*intended), *count)));
+        took.extend(overdue);
+        let all = self.recent.len() + took.len() - served;
+        let progress = ClassProgress {
             recent: self.recent.len() as u64,
             overdue: overdue.len() as u64,
             success: (all > 0).then(|| served as f64 / all as f64),
-            p50_ms: percentile(&took, 50).map(millis),
-            p99_ms: percentile(&took, 99).map(millis),
             ..self.totals
-        }
+        };
+        (progress, took)
     }
 }
 
@@ -199,12 +208,12 @@ mod tests {
             let outcome = if ms < 100 { Outcome::Unknown } else { Outcome::Ok };
             meter.ended(Class::Send, outcome, at.minus(Duration::from_millis(ms)), at);
         }
-        let send = meter.progress(Nanos::from_millis(2000))[&Class::Send];
+        let send = meter.recent(Nanos::from_millis(2000)).summarize()[&Class::Send];
         assert_eq!((send.ok, send.unknown, send.recent), (100, 100, 100));
         assert_eq!(send.success, Some(1.0));
         assert_eq!(send.p50_ms, Some(149.0));
         assert_eq!(send.p99_ms, Some(198.0));
-        let later = meter.progress(Nanos::from_millis(5000))[&Class::Send];
+        let later = meter.recent(Nanos::from_millis(5000)).summarize()[&Class::Send];
         assert_eq!(
             (later.ok, later.recent, later.success, later.p99_ms),
             (100, 0, None, None)
@@ -236,7 +245,7 @@ mod tests {
         for i in 0..30 {
             meter.opened(Class::Send, ms(i * 10));
         }
-        let send = |meter: &mut Meter, now| meter.progress(ms(now))[&Class::Send];
+        let send = |meter: &mut Meter, now| meter.recent(ms(now)).summarize()[&Class::Send];
         assert_eq!(
             send(&mut meter, 1000).success,
             None,
@@ -273,7 +282,7 @@ mod tests {
                 meter.ended(Class::Put, outcome, Nanos(0), Nanos(5));
             }
         }
-        assert_eq!(meter.progress(Nanos(6))[&Class::Put].success, Some(0.6));
+        assert_eq!(meter.recent(Nanos(6)).summarize()[&Class::Put].success, Some(0.6));
     }
 
     #[test]

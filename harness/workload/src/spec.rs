@@ -71,6 +71,9 @@ pub struct RequestSpec {
     /// http: whether to stop reading the response's body once some has arrived and the conditions are decided.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stream: bool,
+    /// http: the number of connections to open to each node before the load.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub connections: u32,
     /// Starts the name of every log and fence of a put load. It keeps runs apart on a store that outlives them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub key_scope: String,
@@ -136,6 +139,10 @@ pub struct RetrySpec {
     /// If false, only `attempts` limits retries.
     #[serde(default = "yes")]
     pub budget: bool,
+}
+
+const fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 const fn yes() -> bool {

@@ -31,11 +31,13 @@ impl WorkloadStats {
     /// Returns the current per-class statistics and the generator's lag. Pending deliveries are not included.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        let now = self.clock.now();
-        let mut meter = lock(&self.meter);
+        let (lag_p99_ms, recent) = {
+            let mut meter = lock(&self.meter);
+            (meter.lag_p99_ms(), meter.recent(self.clock.now()))
+        };
         Progress {
-            lag_p99_ms: meter.lag_p99_ms(),
-            classes: meter.progress(now),
+            lag_p99_ms,
+            classes: recent.summarize(),
             ..Progress::default()
         }
     }

@@ -4,12 +4,18 @@ use std::fmt;
 
 /// A code that the harness itself gives to a failed attempt. An attempt's `error` is its code, optionally followed by a
 /// colon and details.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ErrorCode {
     /// `deadline`: no complete answer arrived in time.
     Deadline,
     /// `status 503`: the node answered with this unexpected HTTP status.
     Status(u16),
+    /// `in_flight_max`: shed, because that many operations were in flight.
+    InFlightMax,
+    /// `behind_schedule`: shed, because the generator could not keep up.
+    BehindSchedule,
+    /// `no_socket`: shed, because the harness had run out of descriptors or local ports.
+    NoSocket,
 }
 
 impl ErrorCode {
@@ -19,6 +25,9 @@ impl ErrorCode {
         match error.split([':', ' ']).collect::<Vec<_>>()[..] {
             ["deadline", ..] => Some(Self::Deadline),
             ["status", status, ..] => status.parse().ok().map(Self::Status),
+            ["in_flight_max", ..] => Some(Self::InFlightMax),
+            ["behind_schedule", ..] => Some(Self::BehindSchedule),
+            ["no_socket", ..] => Some(Self::NoSocket),
             _ => None,
         }
     }
@@ -29,13 +38,17 @@ impl fmt::Display for ErrorCode {
         match self {
             Self::Deadline => f.write_str("deadline"),
             Self::Status(status) => write!(f, "status {status}"),
+            Self::InFlightMax => f.write_str("in_flight_max"),
+            Self::BehindSchedule => f.write_str("behind_schedule"),
+            Self::NoSocket => f.write_str("no_socket"),
         }
     }
 }
 
 #[test]
 fn code_is_read_back_with_or_without_details() {
-    for code in [ErrorCode::Deadline, ErrorCode::Status(503)] {
+    use ErrorCode::*;
+    for code in [Deadline, Status(503), InFlightMax, BehindSchedule, NoSocket] {
         assert_eq!(ErrorCode::of(&code.to_string()), Some(code));
         assert_eq!(ErrorCode::of(&format!("{code}: status 200 arrived")), Some(code));
     }

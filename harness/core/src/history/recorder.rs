@@ -57,8 +57,8 @@ struct Shared {
     limits: RecorderLimits,
     state: Mutex<State>,
     wake_writer: Condvar,
-    length_watch: watch::Sender<usize>,
-    timeline_watch: watch::Sender<usize>,
+    length_watch: watch::Sender<()>,
+    timeline_watch: watch::Sender<()>,
 }
 
 #[derive(Default)]
@@ -151,8 +151,8 @@ impl Recorder {
                 limits,
                 state: Mutex::default(),
                 wake_writer: Condvar::new(),
-                length_watch: watch::Sender::new(0),
-                timeline_watch: watch::Sender::new(0),
+                length_watch: watch::Sender::new(()),
+                timeline_watch: watch::Sender::new(()),
             }),
         }
     }
@@ -160,8 +160,9 @@ impl Recorder {
     /// Appends an event without waiting for the disk. Does nothing after [`Recorder::finish`].
     pub fn record(&self, event: Event) {
         let bytes = estimate(&event);
-        let (length, timeline) = {
+        let (length, extends_timeline) = {
             let mut state = self.shared.lock();
+            let timeline = state.timeline.len();
             if state.closed {
                 return;
             }
@@ -183,15 +184,19 @@ impl Recorder {
                 state.bytes += bytes;
                 state.push(event);
             }
-            (state.length, state.timeline.len())
+            (state.length, state.timeline.len() > timeline)
         };
         // The writer wakes on a timer, so notify it only when a full batch is ready.
         if length.is_multiple_of(BATCH) {
             self.shared.wake_writer.notify_one();
         }
-        self.shared.length_watch.send_replace(length);
-        let changed = |known: &mut usize| std::mem::replace(known, timeline) != timeline;
-        self.shared.timeline_watch.send_if_modified(changed);
+        // A notification costs more than the rest of this function, and most runs have no subscriber.
+        if self.shared.length_watch.receiver_count() > 0 {
+            self.shared.length_watch.send_replace(());
+        }
+        if extends_timeline {
+            self.shared.timeline_watch.send_replace(());
+        }
     }
 
     /// Frees the memory of events from now on, once they are in the file and every subscription has passed them.
@@ -337,7 +342,7 @@ impl std::fmt::Debug for Recorder {
 #[derive(Debug)]
 pub struct Subscription {
     recorder: Recorder,
-    changes: watch::Receiver<usize>,
+    changes: watch::Receiver<()>,
     next: Arc<AtomicUsize>,
     is_timeline: bool,
 }

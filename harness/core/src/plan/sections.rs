@@ -183,7 +183,7 @@ pub struct Validity {
     /// The 99th percentile of the generator's send lag above which the run has a warning, and a budget that is exceeded
     /// by less than the lag is inconclusive. Defaults to 25ms.
     pub lag_p99: HumanDuration,
-    /// Maximum percentage of offered operations that the generator may shed at its in-flight limit. Defaults to 0.1.
+    /// Maximum percentage of offered operations that the generator may shed. Defaults to 0.1.
     pub shed_percent: f64,
     /// Minimum number of operations that a phase needs to be evaluated. Defaults to 20.
     pub min_operations: u32,

@@ -156,7 +156,9 @@ impl Workload for ItemWorkload {
 
     async fn prepare(&mut self) -> Result<(), WorkloadError> {
         let logs = sender::logs(&self.shared);
-        let set_up = self.shared.client.set_up(&logs).await;
+        // A connection is served by the runtime that opens it.
+        let (client, names) = (Arc::clone(&self.shared.client), logs.clone());
+        let set_up = self.executor.run(async move { client.set_up(&names).await }).await?;
         set_up.map_err(WorkloadError::Incomplete)?;
         if let Some(deliveries) = &self.shared.deliveries {
             deliveries.subscribe();
@@ -183,14 +185,10 @@ impl Workload for ItemWorkload {
     }
 
     fn progress(&self) -> Progress {
-        let now = self.shared.engine.clock.now();
-        let mut meter = self.shared.engine.meter();
         Progress {
-            lag_p99_ms: meter.lag_p99_ms(),
-            classes: meter.progress(now),
-            pending: meter.deliveries.count(),
+            pending: self.pending(),
             nodes_serving: self.shared.client.balancer().map(Balancer::serving).unwrap_or_default(),
-            ..Progress::default()
+            ..self.stats().progress()
         }
     }
 

@@ -134,12 +134,8 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
         if shared.engine.user_has_left(&intent) {
             return;
         }
-        let max = match sender.probe {
-            Some(_) => u64::MAX,
-            None => u64::from(shared.loads[sender.load].in_flight_max),
-        };
-        let Some(guard) = shared.engine.try_admit(max) else {
-            shared.engine.shed(&intent);
+        let max = shared.loads[sender.load].in_flight_max;
+        let Some(guard) = shared.engine.admit(&intent, max.into()) else {
             return;
         };
         let (shared, policy) = (Arc::clone(&shared), sender.policy.clone());

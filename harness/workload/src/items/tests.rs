@@ -143,3 +143,32 @@ async fn timeout_records_how_far_that_attempt_got() {
     let errors: Vec<_> = first.filter_map(|it| it.error.as_deref()).take(2).collect();
     assert_eq!(errors, ["deadline: in the body", "deadline"]);
 }
+
+/// Stalls the harness for 300 ms under a load of `per_s`, and returns the attempts.
+async fn stall_at(per_s: f64) -> Vec<Operation> {
+    let spec = LoadSpec {
+        schedule: ScheduleSpec::Constant { per_s },
+        in_flight_max: u32::MAX,
+        ..load(Class::Request, 1, true)
+    };
+    let stall = async {
+        let clock = RunClock::start_virtual();
+        clock.sleep(Duration::from_millis(120)).await;
+        clock.simulate_stall(Duration::from_millis(300)).await;
+    };
+    tokio::join!(run(vec![spec], Arc::new(AlwaysOk), Duration::from_millis(520)), stall).0
+}
+
+#[tokio::test(start_paused = true)]
+async fn generator_sheds_only_a_large_backlog_and_records_every_operation() {
+    use firedrill_core::history::Outcome;
+    assert!(stall_at(2000.0).await.iter().all(|it| it.outcome == Outcome::Ok));
+    let attempts = stall_at(20_000.0).await;
+    let offered = attempts.iter().filter(|it| !it.probe).count();
+    assert!((9980..=10_020).contains(&offered), "{offered}");
+    let shed = Vec::from_iter(attempts.iter().filter(|it| it.outcome == Outcome::Shed));
+    // Of the 6,000 that fell due, the first 1,000 and those of the last 100 ms are sent.
+    assert!((2950..=3050).contains(&shed.len()), "{}", shed.len());
+    let is_explained = |it: &&Operation| !it.probe && it.error.as_deref() == Some("behind_schedule");
+    assert!(shed.iter().all(is_explained));
+}

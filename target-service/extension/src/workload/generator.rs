@@ -26,10 +26,10 @@ pub(super) struct Op {
 }
 
 impl Op {
-    /// Starts the operation, or sheds it if `limit` operations are in flight.
+    /// Starts the operation, unless it is shed. `limit` is that of the operations in flight.
     pub(super) fn spawn(self, chat: &ChatState, limit: u64, handle: &tokio::runtime::Handle) {
-        let Some(guard) = chat.plan.engine.try_admit(limit) else {
-            return chat.plan.engine.shed(&self.intent);
+        let Some(guard) = chat.plan.engine.admit(&self.intent, limit) else {
+            return;
         };
         let work = self.work;
         handle.spawn(async move {

@@ -75,8 +75,9 @@ pub(super) fn start(chat: &Arc<ChatState>, executor: &Executor) -> Result<Dispat
             if !chat.plan.engine.user_has_left(&op.intent) {
                 op.spawn(&chat, *in_flight_max, &handle);
             }
-        } else if let Some(guard) = chat.plan.engine.try_admit(u64::MAX) {
+        } else {
             // Reads are never shed; their timeout bounds how many are in flight.
+            let guard = chat.plan.engine.enter();
             let (chat, watch) = (Arc::clone(&chat), Arc::clone(&watches[number - generators.len()]));
             handle.spawn(async move {
                 reader::read(&chat, &watch, at).await;
