@@ -180,15 +180,15 @@ fn ports() -> Check {
     check("ports", met_if(free >= 20, found), Missing, remedy)
 }
 
-/// Checks the open-file limit. Sessions are multiplexed, but nodes, links and logs each need descriptors.
+/// Checks the hard limit of open files, up to which a run raises the soft one.
 fn descriptors() -> Check {
     use nix::sys::resource::{Resource, getrlimit};
     let found = match getrlimit(Resource::RLIMIT_NOFILE) {
-        Ok((soft, _)) if soft >= 1024 => Ok(soft.to_string()),
-        Ok((soft, hard)) => Err(format!("{soft} (at most {hard})")),
+        Ok((_, hard)) if hard >= 4096 => Ok(hard.to_string()),
+        Ok((_, hard)) => Err(hard.to_string()),
         Err(error) => Err(format!("unknown: {error}")),
     };
-    let remedy = "large scenarios need 1024: `ulimit -n 1024`";
+    let remedy = "each connection takes a descriptor; raise `ulimit -Hn` to 4096 or more";
     check("open files", found, Warning, remedy)
 }
 

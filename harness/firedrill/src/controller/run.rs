@@ -64,6 +64,7 @@ pub(super) struct RunControls {
 impl Launch {
     /// Creates the run directory and the channels of a run that follows its plan's steps.
     pub(super) fn prepare(plan: Plan, dir: Option<PathBuf>) -> Result<(Self, RunControls), RunError> {
+        raise_open_files_limit();
         let state = StateDir::of_user().map_err(|error| RunError::Failure(error.to_string()))?;
         let is_requested = dir.is_some();
         let dir = run_dir::create(dir, &plan.scenario, plan.seed).map_err(|error| match is_requested {
@@ -100,6 +101,17 @@ impl Launch {
             stop,
         };
         Ok((launch, controls))
+    }
+}
+
+/// Raises the soft limit, often 1,024, because each connection takes a descriptor. Nodes inherit it.
+fn raise_open_files_limit() {
+    use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
+    // Some programs allocate memory for, or close, every possible descriptor.
+    const WANTED: u64 = 1 << 16;
+    if let Ok((soft, hard)) = getrlimit(RLIMIT_NOFILE) {
+        // If this fails, operations that get no socket are reported as shed.
+        let _ = setrlimit(RLIMIT_NOFILE, soft.max(hard.min(WANTED)), hard);
     }
 }
 

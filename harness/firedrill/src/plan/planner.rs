@@ -281,6 +281,7 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
             contains: request.contains.clone().unwrap_or_default(),
             excludes: request.excludes.clone().unwrap_or_default(),
             stream: request.stream.unwrap_or_default(),
+            connections: request.connections.unwrap_or_default(),
             key_scope: String::new(),
         }),
         settings: serde_json::Map::new(),

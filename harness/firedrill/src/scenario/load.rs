@@ -215,6 +215,10 @@ pub struct RequestEntry {
     /// body has begun and meets `expect` and `contains`. Defaults to `false`, which waits for the end of the body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<bool>,
+    /// http: the number of connections to open to each node before the load starts. Those that the load does not need
+    /// stay idle. By default, connections are opened as they are needed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connections: Option<u32>,
 }
 
 /// The HTTP status codes that count as success.

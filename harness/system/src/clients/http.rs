@@ -34,7 +34,7 @@ impl Http {
     }
 
     /// Reads the body as far as needed, and judges the response. The outer error means that it was cut short.
-    async fn judge(&self, mut open: OpenResponse<'_>, route: &Route) -> Result<Option<CallFailure>, CallFailure> {
+    async fn judge(&self, mut open: OpenResponse, route: &Route) -> Result<Option<CallFailure>, CallFailure> {
         let (options, status) = (&self.options, open.response.status().as_u16());
         let failure = self.classify(status);
         let mut body = BodyCheck::new(options);
@@ -49,6 +49,7 @@ impl Http {
         {
             body.feed(&chunk);
         }
+        open.finish();
         let problem = match is_unreadable {
             true => Some("the body is compressed and cannot be checked; send `Accept-Encoding: identity`"),
             false => body.problem(),
@@ -82,6 +83,23 @@ impl OpClient for Http {
         method.is_empty() || method.parse().is_ok_and(|method: hyper::Method| method.is_idempotent())
     }
 
+    async fn set_up(&self, _logs: &[String]) -> Result<(), String> {
+        let count = self.options.connections;
+        for (index, node) in self.nodes.iter().enumerate() {
+            if count > 0 && !self.balancer.health(index).is_absent {
+                let opened = self.http.open(node.address, node.tls.as_ref(), count as usize).await;
+                opened.map_err(|why| {
+                    format!(
+                        "`connections: {count}` to {} was not reached: {why}; lower it, or raise the node's limit and \
+                         `ulimit -Hn`",
+                        node.name
+                    )
+                })?;
+            }
+        }
+        Ok(())
+    }
+
     async fn request(&self, route: &Route) -> AttemptResult<()> {
         let Some(attempt) = self.balancer.pick(route) else {
             return AttemptResult::failed(CallFailure::refused("no nodes"));
@@ -89,7 +107,10 @@ impl OpClient for Http {
         let node = &self.nodes[attempt.index];
         let answered_by = Some(node.name.clone());
         let exchange = async {
-            let open = self.http.send(node.address, node.tls.as_ref(), &self.options).await?;
+            let open = self
+                .http
+                .send(node.address, node.tls.as_ref(), &self.options, route)
+                .await?;
             self.judge(open, route).await
         };
         match exchange.await {

@@ -3,15 +3,10 @@
 //! hyper implements the protocol. The pool is custom because library pools hide whether the request was written, and
 //! that determines whether a failed attempt can have had an effect.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-};
+use std::net::SocketAddr;
 
 use bytes::Bytes;
-use firedrill_core::base::lock;
-use firedrill_workload::client::CallFailure;
+use firedrill_workload::{Route, client::CallFailure};
 use http_body_util::{BodyExt as _, Full};
 use hyper::{
     Request, Response,
@@ -25,24 +20,30 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{ClientOptions, Tls, connect_error::not_connected};
+use super::{
+    ClientOptions, Tls,
+    connect_error::not_connected,
+    pool::{Connection, Lease, Pool},
+};
 
 /// The most bytes of a response body that are kept; the rest is read and dropped.
 const BODY_MAX: usize = 4 << 20;
-/// Maximum idle connections per node; any more are closed after use.
-const IDLE_MAX: usize = 256;
 
 type Sender = SendRequest<Full<Bytes>>;
 
-/// A response whose body is still to be read. Dropping it before the body's end closes the connection.
-pub(super) struct OpenResponse<'a> {
-    pub(super) response: Response<Incoming>,
-    http: &'a Http1,
-    address: SocketAddr,
-    sender: Option<Sender>,
+impl Connection for Sender {
+    fn is_open(&self) -> bool {
+        !self.is_closed()
+    }
 }
 
-impl OpenResponse<'_> {
+/// A response whose body is still to be read. Dropping it before the body's end closes the connection.
+pub(super) struct OpenResponse {
+    pub(super) response: Response<Incoming>,
+    connection: Option<(Sender, Lease<Sender>)>,
+}
+
+impl OpenResponse {
     /// Returns the next part of the body, or `None` at its end.
     pub(super) async fn chunk(&mut self) -> Result<Option<Bytes>, CallFailure> {
         while let Some(frame) = self.response.body_mut().frame().await {
@@ -51,17 +52,24 @@ impl OpenResponse<'_> {
                 return Ok(Some(data));
             }
         }
-        if let Some(sender) = self.sender.take() {
-            self.http.return_to_pool(self.address, sender);
+        if let Some((sender, lease)) = self.connection.take() {
+            lease.keep(sender);
         }
         Ok(None)
     }
+
+    /// Closes the connection if the body has not ended.
+    pub(super) fn finish(self) {
+        if let Some((_, lease)) = self.connection {
+            lease.close();
+        }
+    }
 }
 
-/// Connections to the nodes of one system. Cheap to clone.
-#[derive(Clone, Debug, Default)]
+/// Connections to the nodes of one system.
+#[derive(Default)]
 pub(crate) struct Http1 {
-    pool: Arc<Mutex<BTreeMap<SocketAddr, Vec<Sender>>>>,
+    pool: Pool<Sender>,
 }
 
 impl Http1 {
@@ -73,7 +81,8 @@ impl Http1 {
             body: json.to_owned(),
             ..ClientOptions::default()
         };
-        let (mut open, mut body) = (self.send(address, None, &options).await.ok()?, Vec::new());
+        let mut open = self.send(address, None, &options, &Route::default()).await.ok()?;
+        let mut body = Vec::new();
         while let Some(data) = open.chunk().await.ok()? {
             body.extend_from_slice(&data[..data.len().min(BODY_MAX - body.len())]);
         }
@@ -87,28 +96,26 @@ impl Http1 {
         address: SocketAddr,
         tls: Option<&Tls>,
         options: &ClientOptions,
-    ) -> Result<OpenResponse<'_>, CallFailure> {
+        route: &Route,
+    ) -> Result<OpenResponse, CallFailure> {
         let mut request = request(address, tls, options)?;
         // Lets the runtime poll its sockets, so that a close that has already arrived is seen before the write.
         tokio::task::yield_now().await;
         loop {
-            let pool = lock(&self.pool).get_mut(&address).and_then(Vec::pop);
-            let fresh = pool.is_none();
-            let mut sender = match pool {
-                Some(sender) => sender,
-                None => dial(address, tls).await?,
-            };
+            let (mut sender, lease) = self.pool.lease(address, route, || dial(address, tls)).await?;
             if sender.ready().await.is_err() {
-                if fresh {
+                if lease.is_new {
                     return Err(CallFailure::refused("connection closed"));
                 }
+                lease.close();
                 continue;
             }
             let response = match sender.try_send_request(request).await {
                 Ok(response) => response,
                 Err(mut error) => match error.take_message() {
                     // The request was never sent.
-                    Some(unsent) if !fresh => {
+                    Some(unsent) if !lease.is_new => {
+                        lease.close();
                         request = unsent;
                         continue;
                     }
@@ -116,21 +123,14 @@ impl Http1 {
                     None => return Err(CallFailure::unknown("connection lost")),
                 },
             };
-            return Ok(OpenResponse {
-                response,
-                http: self,
-                address,
-                sender: Some(sender),
-            });
+            let connection = Some((sender, lease));
+            return Ok(OpenResponse { response, connection });
         }
     }
 
-    fn return_to_pool(&self, address: SocketAddr, sender: Sender) {
-        let mut pool = lock(&self.pool);
-        let idle = pool.entry(address).or_default();
-        if !sender.is_closed() && idle.len() < IDLE_MAX {
-            idle.push(sender);
-        }
+    /// Opens `count` connections for later requests.
+    pub(super) async fn open(&self, address: SocketAddr, tls: Option<&Tls>, count: usize) -> Result<(), String> {
+        self.pool.open(address, count, || dial(address, tls)).await
     }
 }
 

@@ -10,6 +10,7 @@ mod grpc_health;
 mod http;
 mod http1;
 mod http_body;
+mod pool;
 mod redis;
 mod tcp;
 #[cfg(test)]

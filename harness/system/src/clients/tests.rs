@@ -170,6 +170,22 @@ async fn http_reuses_connection_and_skips_refusing_node() {
 }
 
 #[tokio::test]
+async fn http_opens_connections_in_advance_and_uses_them() {
+    let healthy = server(|stream, _| answer_all(stream, "204 No Content", "")).await;
+    let options = ClientOptions {
+        connections: 20,
+        ..ClientOptions::default()
+    };
+    let http = client("http", &[healthy.address], &options);
+    assert_eq!(http.set_up(&[]).await, Ok(()));
+    assert_eq!(request(&http).await.result, Ok(()));
+    assert_eq!(healthy.accepted.load(Ordering::SeqCst), 20);
+    let error = client("http", &[unused_address().await], &options).set_up(&[]).await;
+    let expected = "`connections: 20` to n1 was not reached: 0 were opened, and the next failed (connection refused)";
+    assert!(error.as_ref().unwrap_err().starts_with(expected), "{error:?}");
+}
+
+#[tokio::test]
 async fn connection_loss_after_request_is_unknown() {
     let broken = server(|mut stream, _| async move {
         read_request(&mut stream).await;

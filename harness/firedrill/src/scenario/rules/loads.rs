@@ -23,6 +23,8 @@ const LOADS_MAX: usize = 8;
 const KEYS_MAX: u32 = 100_000;
 /// Maximum sessions per request load.
 const SESSIONS_MAX: u32 = 1_000_000;
+/// Maximum connections that a request load opens to a node in advance. One address has few more ephemeral ports.
+const CONNECTIONS_MAX: u32 = 25_000;
 /// Maximum attempts per operation. Enough for a retry storm while keeping the history manageable.
 const ATTEMPTS_MAX: u32 = 100;
 
@@ -144,6 +146,9 @@ fn http_request(request: &RequestEntry, path: &str, findings: &mut Findings<'_>)
         findings.check(valid, &format!("{path}.headers"), || {
             format!("header `{name}` is invalid; write a name without spaces or colons and a value on one line")
         });
+    }
+    if let Some(count) = request.connections {
+        findings.check_range(&format!("{path}.connections"), count, 1..=CONNECTIONS_MAX);
     }
     if let Some(status) = &request.status {
         let codes = status.codes();

@@ -113,7 +113,7 @@ impl Redis {
         };
         let node = &self.nodes[place];
         route.set_node(&node.name);
-        let result = match self.pool.call(node.address, args).await {
+        let result = match self.pool.call_for(route, node.address, args).await {
             Ok(Value::ServerError(error)) => Err(classify(error.code())),
             answered => answered,
         };

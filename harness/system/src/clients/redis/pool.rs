@@ -1,40 +1,50 @@
 //! Connections to Redis nodes. Each carries one command at a time, and none is ever retried.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Mutex};
+use std::net::SocketAddr;
 
-use firedrill_core::base::lock;
-use firedrill_workload::client::CallFailure;
+use firedrill_workload::{Route, client::CallFailure};
 use redis::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
 };
 
-use crate::clients::connect_error::not_connected;
+use crate::clients::{connect_error::not_connected, pool};
 
-/// Maximum idle connections per node; any more are closed after use.
-const IDLE_MAX: usize = 256;
 /// Maximum size of a reply, which must hold a page of the largest items.
 const REPLY_BYTES_MAX: u64 = 128 << 20;
 
 #[derive(Default)]
-pub(super) struct Pool {
-    kept: Mutex<BTreeMap<SocketAddr, Vec<TcpStream>>>,
+pub(super) struct Pool(pool::Pool<TcpStream>);
+
+impl pool::Connection for TcpStream {
+    fn is_open(&self) -> bool {
+        // No reply is pending, so a readable connection has been closed.
+        matches!(self.try_read(&mut [0]), Err(error) if error.kind() == std::io::ErrorKind::WouldBlock)
+    }
 }
 
 impl Pool {
     /// Sends one command and returns its reply.
     pub(super) async fn call(&self, address: SocketAddr, args: &[&[u8]]) -> Result<Value, CallFailure> {
-        let mut connection = match self.kept(address) {
-            Some(kept) => kept,
-            None => {
-                let stream = TcpStream::connect(address).await;
-                let stream = stream.map_err(|error| not_connected(&error))?;
-                // A socket error here shows up on the first write.
-                let _ = stream.set_nodelay(true);
-                stream
-            }
+        self.call_for(&Route::default(), address, args).await
+    }
+
+    /// Like [`Pool::call`], for an attempt of the load.
+    pub(super) async fn call_for(
+        &self,
+        route: &Route,
+        address: SocketAddr,
+        args: &[&[u8]],
+    ) -> Result<Value, CallFailure> {
+        let dial = || async {
+            let stream = TcpStream::connect(address).await;
+            let stream = stream.map_err(|error| not_connected(&error))?;
+            // A socket error here shows up on the first write.
+            let _ = stream.set_nodelay(true);
+            Ok(stream)
         };
+        let (mut connection, lease) = self.0.lease(address, route, dial).await?;
         let lost = || CallFailure::unknown("connection lost");
         let request = redis::Cmd::new().arg(args).get_packed_command();
         connection.write_all(&request).await.map_err(|_| lost())?;
@@ -42,25 +52,7 @@ impl Pool {
         let reply = redis::parse_redis_value_async(&mut decoder, &mut input)
             .await
             .map_err(|_| lost())?;
-        let mut kept = lock(&self.kept);
-        let idle = kept.entry(address).or_default();
-        if idle.len() < IDLE_MAX {
-            idle.push(connection);
-        }
+        lease.keep(connection);
         Ok(reply)
-    }
-
-    /// Takes an idle connection that is still open from the pool.
-    fn kept(&self, address: SocketAddr) -> Option<TcpStream> {
-        let mut kept = lock(&self.kept);
-        let idle = kept.get_mut(&address)?;
-        while let Some(connection) = idle.pop() {
-            // No reply is pending, so a readable connection has been closed.
-            let ended = connection.try_read(&mut [0]);
-            if matches!(ended, Err(error) if error.kind() == std::io::ErrorKind::WouldBlock) {
-                return Some(connection);
-            }
-        }
-        None
     }
 }
