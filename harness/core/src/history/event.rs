@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The format version that this build writes.
-pub const FORMAT: &str = "firedrill.history/v2";
+pub const FORMAT: &str = "firedrill.history/v3";
 
 /// The first record of a history. It holds the context needed to analyze the events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

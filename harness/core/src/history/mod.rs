@@ -72,8 +72,7 @@ pub use nodes::{NodeResult, NodeState, RequestCounts, node_results};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
 pub use pods::{ClockError, PodRestart};
 pub use reader::{
-    FormatError, HistoryError, ReadLimits, RecordedHistory, fuzz_read, read, read_each, read_from, read_header,
-    read_indexed,
+    FormatError, HistoryError, ReadLimits, Reader, RecordedHistory, fuzz_read, read, read_each, read_from, read_indexed,
 };
 pub use recorder::{Recorder, RecorderLimits, Subscription};
 pub use rows::{Arrival, ArrivalLabels, Attempt, AttemptLabels, AttemptSubject, SessionUpdate};

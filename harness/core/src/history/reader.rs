@@ -1,9 +1,11 @@
 //! Reads a history file with bounded memory, and detects a torn tail.
 
 use std::{
+    convert::Infallible,
     fs::File,
     io::{self, BufRead as _, BufReader, Read},
     num::NonZero,
+    ops::ControlFlow,
     path::{Path, PathBuf},
     sync::mpsc,
     thread,
@@ -99,8 +101,12 @@ pub enum FormatError {
     TooLarge(u64, ReadLimits),
     #[error("after record {0}: corrupt: {1}")]
     Corrupt(u64, #[source] io::Error),
-    #[error("record {0}: the closing record does not match the others, so the file was changed after the run")]
+    #[error(
+        "record {0}: the closing record does not match the header and events, so the file was changed after the run"
+    )]
     Changed(u64),
+    #[error("record {0}: data follows the closing record, so the file was changed after the run")]
+    Extended(u64),
 }
 
 /// Reads the history at `path`.
@@ -135,12 +141,59 @@ pub fn read_indexed(path: &Path) -> Result<(History, Option<String>), HistoryErr
     Ok((builder.build(header), torn))
 }
 
-/// Reads only the header of the history at `path`.
-///
-/// # Errors
-/// Same as [`read`], for the header only.
-pub fn read_header(path: &Path) -> Result<Header, HistoryError> {
-    read_file(path, |file| Lines::open(file, ReadLimits::default())?.header())
+/// A history file whose header has been read. Nothing in it is verified until it has been read to its end.
+pub struct Reader {
+    path: PathBuf,
+    header: Header,
+    lines: Lines<Decoded<File>>,
+}
+
+impl Reader {
+    /// Opens the history at `path`.
+    ///
+    /// # Errors
+    /// Same as [`read`], for the header only.
+    pub fn open(path: &Path) -> Result<Self, HistoryError> {
+        read_file(path, |file| {
+            let mut lines = Lines::open(file, ReadLimits::default())?;
+            let (path, header) = (path.to_owned(), lines.header()?);
+            Ok(Self { path, header, lines })
+        })
+    }
+
+    /// Returns the header.
+    #[must_use]
+    pub const fn header(&self) -> &Header {
+        &self.header
+    }
+
+    /// Checks the file against its closing record, without parsing the events. Returns the header, and where the file
+    /// was truncated if it was.
+    ///
+    /// # Errors
+    /// Fails if the file is corrupt, was changed, or exceeds the default size limits.
+    pub fn verify(mut self) -> Result<(Header, Option<String>), HistoryError> {
+        loop {
+            if let Some(end) = self.lines.fill(&mut Block::default()) {
+                let path = self.path;
+                let torn = end.map_err(|problem| HistoryError::Malformed { path, problem })?;
+                return Ok((self.header, torn));
+            }
+        }
+    }
+
+    /// Passes each event to `each`, in order, until it breaks. Otherwise returns where the file was truncated, if it
+    /// was.
+    ///
+    /// # Errors
+    /// Same as [`read`]. The events before the error have been passed on.
+    pub fn try_for_each<B>(
+        self,
+        each: &mut dyn FnMut(Event) -> ControlFlow<B>,
+    ) -> Result<ControlFlow<B, Option<String>>, HistoryError> {
+        let path = self.path;
+        try_stream(self.lines, |_, event| event, each).map_err(|problem| HistoryError::Malformed { path, problem })
+    }
 }
 
 fn read_file<T>(path: &Path, parse: impl FnOnce(File) -> Result<T, FormatError>) -> Result<T, HistoryError> {
@@ -195,8 +248,6 @@ impl Block {
     }
 }
 
-/// Decompresses on this thread, and deals the blocks out to parser threads in turn. They also `convert` the events, because
-/// memory is freed fastest by the thread that allocated it.
 fn stream<T: Send>(
     compressed: impl Read,
     limits: ReadLimits,
@@ -205,6 +256,20 @@ fn stream<T: Send>(
 ) -> Result<(Header, Option<String>), FormatError> {
     let mut lines = Lines::open(compressed, limits)?;
     let header = lines.header()?;
+    let ControlFlow::Continue(torn) = try_stream(lines, convert, &mut |event| {
+        each(event);
+        ControlFlow::<Infallible>::Continue(())
+    })?;
+    Ok((header, torn))
+}
+
+/// Decompresses on this thread, and deals the blocks out to parser threads in turn. They also `convert` the events,
+/// because memory is freed fastest by the thread that allocated it.
+fn try_stream<T: Send, B>(
+    mut lines: Lines<impl Read>,
+    convert: fn(&mut Interner, Event) -> T,
+    each: &mut dyn FnMut(T) -> ControlFlow<B>,
+) -> Result<ControlFlow<B, Option<String>>, FormatError> {
     let parsers = thread::available_parallelism().map_or(1, NonZero::get).min(PARSERS_MAX);
     let interner = Interner::default();
     thread::scope(|scope| {
@@ -228,11 +293,13 @@ fn stream<T: Send>(
                 sent += 1;
             }
             if let Some(end) = end.take_if(|_| received == sent) {
-                return Ok((header, end?));
+                return end.map(ControlFlow::Continue);
             }
             let (events, error) = channels[received % parsers].1.recv().expect("a parser panicked");
             received += 1;
-            events.into_iter().for_each(&mut *each);
+            if let ControlFlow::Break(reason) = events.into_iter().try_for_each(&mut *each) {
+                return Ok(ControlFlow::Break(reason));
+            }
             error.map_or(Ok(()), Err)?;
         }
     })
@@ -263,7 +330,7 @@ struct Lines<R: io::Read> {
     /// The number of complete records read.
     number: u64,
     line: Vec<u8>,
-    /// The hash of the events so far.
+    /// The hash of the header and the events so far.
     digest: Box<Xxh3>,
 }
 
@@ -286,7 +353,10 @@ impl<R: io::Read> Lines<Decoded<R>> {
 impl<R: io::Read> Lines<R> {
     fn header(&mut self) -> Result<Header, FormatError> {
         match self.next()? {
-            Line::Complete => parse_header(&self.line),
+            Line::Complete => {
+                self.digest.update(&self.line);
+                parse_header(&self.line)
+            }
             Line::End => Err(FormatError::Empty),
             Line::Torn(reason) => Err(FormatError::TornHeader(reason)),
         }
@@ -324,10 +394,14 @@ impl<R: io::Read> Lines<R> {
         match line {
             Line::Complete if self.line.starts_with(CLOSING_PREFIX.as_bytes()) => {
                 let (number, expected) = (self.number, closing_record(self.number - 2, &self.digest));
-                match (self.line == expected.as_bytes(), self.next()?) {
-                    (false, _) | (_, Line::Complete) => Err(FormatError::Changed(number)),
-                    (true, end) => Ok(end),
+                if self.line != expected.as_bytes() {
+                    return Err(FormatError::Changed(number));
                 }
+                let end = self.next()?;
+                if !self.line.is_empty() {
+                    return Err(FormatError::Extended(number));
+                }
+                Ok(end)
             }
             Line::Complete => {
                 self.digest.update(&self.line);

@@ -1,6 +1,6 @@
 //! Tests recording and reading of complete, truncated and invalid histories.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::BTreeMap, ops::ControlFlow, path::Path, sync::Arc};
 
 use proptest::prelude::*;
 
@@ -358,19 +358,54 @@ fn changes_are_detected_after_recompression() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(FILE_NAME);
     write(&path, &[note(1), note(2), note(3)]);
-    let text = String::from_utf8(zstd::decode_all(&std::fs::read(path).unwrap()[..]).unwrap()).unwrap();
+    let original = std::fs::read(&path).unwrap();
+    let text = String::from_utf8(zstd::decode_all(&original[..]).unwrap()).unwrap();
     let lines: Vec<&str> = text.split_inclusive('\n').collect();
-    let read = |order: &[usize]| {
-        let text: String = order.iter().map(|index| lines[*index]).collect();
-        let compressed = zstd::encode_all(text.as_bytes(), 1).unwrap();
-        let torn = read_from(&compressed[..], ReadLimits::default()).map(|it| it.torn);
-        torn.unwrap_or_else(|error| Some(error.to_string())).unwrap_or_default()
+    let pack = |text: &str| zstd::encode_all(text.as_bytes(), 1).unwrap();
+    let reorder = |order: &[usize]| pack(&order.iter().map(|index| lines[*index]).collect::<String>());
+    let append = |tail: &[u8]| [&original[..], tail].concat();
+    let problem = |bytes: &[u8]| {
+        std::fs::write(&path, bytes).unwrap();
+        let verified = Reader::open(&path).and_then(Reader::verify).map(|it| it.1);
+        let [parsed, verified] =
+            [read(&path).map(|it| it.torn), verified].map(|torn| torn.unwrap_or_else(|error| Some(error.to_string())));
+        assert_eq!(parsed, verified);
+        parsed
     };
-    assert_eq!(read(&[0, 1, 2, 3, 4]), "");
-    assert!(read(&[0, 1, 2, 3]).contains("the closing record is missing"));
-    for order in [&[0, 1, 3, 4][..], &[0, 1, 1, 3, 4], &[0, 1, 2, 3, 4, 3]] {
-        assert!(read(order).contains("was changed after the run"), "{order:?}");
+    assert_eq!(problem(&pack(&text)), None);
+    for (bytes, expected) in [
+        (pack(&text.replacen("\"seed\":1", "\"seed\":2", 1)), "does not match"),
+        (pack(&text.replace("note 2", "note 4")), "does not match"),
+        (reorder(&[0, 1, 3, 4]), "does not match"),
+        (reorder(&[0, 2, 1, 3, 4]), "does not match"),
+        (reorder(&[0, 1, 1, 3, 4]), "does not match"),
+        (reorder(&[0, 4]), "does not match"),
+        (reorder(&[0, 1, 2, 3]), "the closing record is missing"),
+        (reorder(&[0, 1, 2, 3, 4, 3]), "data follows"),
+        (reorder(&[0, 1, 2, 3, 4, 4]), "data follows"),
+        (append(&original), "data follows"),
+        (append(&pack("{")), "data follows"),
+        (append(&[0; 64]), "corrupt"),
+    ] {
+        let problem = problem(&bytes).expect(expected);
+        assert!(problem.contains(expected), "{expected}: {problem}");
     }
+    for length in 0..original.len() {
+        assert!(problem(&original[..length]).is_some(), "cut to {length} bytes");
+    }
+}
+
+#[test]
+fn reading_stops_at_a_break() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(FILE_NAME);
+    write(&path, &(0..30_000).map(note).collect::<Vec<_>>());
+    let mut calls = 0;
+    let end = Reader::open(&path).unwrap().try_for_each(&mut |event| {
+        calls += 1;
+        ControlFlow::Break(event)
+    });
+    assert_eq!((end.unwrap(), calls), (ControlFlow::Break(note(0)), 1));
 }
 
 #[test]
@@ -392,7 +427,7 @@ fn flushed_events_are_readable_before_finish() {
 #[test]
 fn errors_name_bad_versions_and_records() {
     let head = serde_json::to_string(&header()).expect("JSON") + "\n";
-    let earlier = head.replace("/v2", "/v1");
+    let earlier = head.replace(FORMAT, "firedrill.history/v1");
     let error = read_error(&[&earlier], ReadLimits::default());
     assert!(
         error.contains("firedrill.history/v1") && error.contains(FORMAT),

@@ -20,7 +20,7 @@ const LEVEL: i32 = 1;
 /// How the closing record begins.
 pub(super) const CLOSING_PREFIX: &str = r#"{"type":"end","events":"#;
 
-/// Returns the closing record of a history whose event lines were passed to `digest`.
+/// Returns the closing record of a history whose header and event lines were passed to `digest`.
 pub(super) fn closing_record(events: u64, digest: &Xxh3) -> String {
     format!("{CLOSING_PREFIX}{events},\"xxh3\":\"{:016x}\"}}\n", digest.digest())
 }
@@ -55,7 +55,6 @@ impl Writer {
     /// Appends one event.
     pub(super) fn append(&mut self, event: &Event) -> io::Result<()> {
         self.line(event)?;
-        self.digest.update(&self.line);
         self.written += 1;
         Ok(())
     }
@@ -69,6 +68,7 @@ impl Writer {
         self.line.clear();
         serde_json::to_writer(&mut self.line, record)?;
         self.line.push(b'\n');
+        self.digest.update(&self.line);
         self.encoder.write_all(&self.line)
     }
 
