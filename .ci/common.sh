@@ -30,7 +30,7 @@ install_tools() {
   docker info >/dev/null || { echo "CI needs a running Docker engine and docker-compose"; return 1; }
   local missing=() sudo=() pair
   for pair in etcd:etcd-server etcdctl:etcd-client redis-server:redis-server fusermount3:fuse3 debootstrap:debootstrap nft:nftables \
-    containerd:containerd runc:runc iptables:iptables tc:iproute2 openssl:openssl zstd:zstd \
+    containerd:containerd runc:runc iptables:iptables tc:iproute2 openssl:openssl \
     strip:binutils python3:python3 chromium:chromium rsvg-convert:librsvg2-bin; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
   done

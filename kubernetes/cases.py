@@ -306,11 +306,10 @@ def benchmark(cluster):
         time.sleep(1.3)
     run.ends(0)
     times, requested = {}, {}
-    for line in sh("zstd", "-dc", run.directory / "history.jsonl.zst").splitlines():
-        if (event := json.loads(line)).get("type") == "fault":
-            requested.setdefault(event["id"], event["at"])
-            if "effective" in event["change"]:
-                times.setdefault(event["kind"], []).append((event["at"] - requested[event["id"]]) / 1e6)
+    for event in map(json.loads, sh(cluster.firedrill, "history", run.directory, "--type", "fault").splitlines()):
+        requested.setdefault(event["id"], event["at"])
+        if "effective" in event["change"]:
+            times.setdefault(event["kind"], []).append((event["at"] - requested[event["id"]]) / 1e6)
     baseline = statistics.median(execs)
     say(f"  kubectl exec: median {baseline:.1f} ms of {len(execs)}")
     for kind, values in times.items():

@@ -1,6 +1,6 @@
 //! The `sim` backend and `firedrill explore`.
 
-use std::{collections::BTreeMap, fs};
+use std::collections::BTreeMap;
 
 use firedrill::history::{self, Event, Subject};
 use serde_json::Value;
@@ -16,8 +16,9 @@ fn events(seed: &str) -> Vec<String> {
     let bench = Bench::new();
     let output = bench.run(&small(STEPS), &["--backend=sim", "--seed", seed]);
     assert_output(&output, 0, &["PASS", "CPU", "TCP"]);
-    let history = fs::File::open(bench.path("out/history.jsonl.zst")).unwrap();
-    let text = String::from_utf8(zstd::decode_all(history).unwrap()).unwrap();
+    let history = bench.output(&["history", "out"]);
+    assert_output(&history, 0, &[]);
+    let text = String::from_utf8(history.stdout).unwrap();
     text.lines().skip(1).map(str::to_owned).collect()
 }
 

@@ -112,6 +112,15 @@ impl Analyzer {
     }
 }
 
+/// Returns the exit code of a command that has otherwise succeeded on the history of `run`. If that is `torn`, says so
+/// and returns [`Exit::Inconclusive`].
+pub(crate) fn exit_for_truncation(run: &Path, torn: Option<&str>) -> Exit {
+    torn.map_or(Exit::Pass, |torn| {
+        note(&format!("{}: the history is incomplete: {torn}", run.display()));
+        Exit::Inconclusive
+    })
+}
+
 /// Keeps glibc from moving large blocks to the heap once one has been freed. There, the analysis's temporary lists
 /// would stay resident. See `M_MMAP_THRESHOLD` in mallopt(3).
 fn return_freed_memory() {

@@ -8,7 +8,7 @@ use firedrill_report as report;
 use firedrill_report::{METRICS, Readings};
 
 use crate::{
-    check::find_runs,
+    check::{exit_for_truncation, find_runs},
     error::{Ended, OrExit as _, fail},
     output::{note, out, out_json},
 };
@@ -29,7 +29,8 @@ mean that the difference is statistically significant and exceeds the measuremen
 `inconclusive` means too few runs, and the output states how many are needed. This build analyzes all runs again.
 See docs/recovery-time.md.
 
-Exits with 6 if any metric is worse, 2 if there is nothing to compare, and 0 otherwise.";
+Exits with 6 if any metric is worse, 2 if there is nothing to compare, 5 if a run was left out because its history is
+truncated, and 0 otherwise.";
 
 /// Arguments of `compare`.
 #[derive(Debug, clap::Args)]
@@ -70,7 +71,7 @@ pub(crate) fn main(args: &Args) -> Ended {
         let hint = did_you_mean(unknown, known());
         return fail(Exit::Usage, format!("unknown metric `{unknown}`; {hint}"));
     }
-    let (a, mut b) = (readings(&args.a)?, readings(&args.b)?);
+    let ((a, exit_a), (mut b, exit_b)) = (readings(&args.a)?, readings(&args.b)?);
     if args.mitigation {
         b = b.relabel_as(&a).or_exit(Exit::Usage)?;
     }
@@ -101,19 +102,21 @@ pub(crate) fn main(args: &Args) -> Ended {
         }
         Format::Json => out_json(&comparison.document()),
     }
-    let is_worse = comparison.is_worse();
-    Ok(if is_worse { Exit::Budget } else { Exit::Pass })
+    let worse = comparison.is_worse().then_some(Exit::Budget);
+    Ok(Exit::worst(worse.into_iter().chain([exit_a, exit_b])))
 }
 
 /// Analyzes every run at or below `dir` again, so that a change in the analysis does not show up as a change in the
-/// system.
-fn readings(dir: &Path) -> Ended<Readings> {
-    let mut readings = Readings::default();
+/// system. A truncated history is left out, because it may end before its outage does; the exit code then says so.
+fn readings(dir: &Path) -> Ended<(Readings, Exit)> {
+    let (mut readings, mut exits) = (Readings::default(), Vec::new());
     for run in find_runs(dir).or_exit(Exit::Usage)? {
         let analysis = report::analyze(&run).or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
-        readings.add_run(Some(&report::RunResult::of(&analysis)));
+        exits.push(exit_for_truncation(&run, analysis.torn.as_deref()));
+        let result = analysis.torn.is_none().then(|| report::RunResult::of(&analysis));
+        readings.add_run(result.as_ref());
     }
-    Ok(readings)
+    Ok((readings, Exit::worst(exits)))
 }
 
 #[cfg(test)]
@@ -173,7 +176,7 @@ mod tests {
         assert_eq!(run_compare(&at("before"), &at("before"), &[]), Exit::Pass, "noise");
         let one = at("before").join("scripted/1");
         assert_eq!(run_compare(&one, &at("slow"), &[]), Exit::Pass, "one run is too few");
-        let (before, slow) = (readings(&at("before")).unwrap(), readings(&at("slow")).unwrap());
+        let (before, slow) = (readings(&at("before")).unwrap().0, readings(&at("slow")).unwrap().0);
         let table = report::compare(&before, &slow, &["downtime".to_owned()]).table();
         let line = table
             .lines()

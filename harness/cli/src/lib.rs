@@ -18,6 +18,7 @@ mod export;
 mod github;
 mod grpc;
 mod heal;
+mod history;
 mod kubernetes;
 mod list;
 mod man;
@@ -92,6 +93,8 @@ enum Command {
     Plan(plan::Args),
     /// Analyze the history of an earlier run again
     Check(check::Args),
+    /// Print a run's history as JSON Lines, filtered by time, node, key, item or type
+    History(history::Args),
     /// Regenerate a run's report files from its history
     Report(report::Args),
     /// Send the traces and final metrics of earlier runs to an OpenTelemetry collector
@@ -173,6 +176,7 @@ fn dispatch(command: Command) -> error::Ended {
         Command::Validate(args) => validate::main(&args),
         Command::Plan(args) => Ok(plan::main(&args)),
         Command::Check(args) => Ok(check::main(&args)),
+        Command::History(args) => history::main(&args),
         Command::Report(args) => report::main(&args),
         Command::Export(args) => export::main(&args),
         Command::Compare(args) => compare::main(&args),

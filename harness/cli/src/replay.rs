@@ -9,6 +9,7 @@ use firedrill::{
 use firedrill_core::{base::Exit, history};
 
 use crate::{
+    check::exit_for_truncation,
     error::{Ended, OrExit as _, fail},
     output::{Format, note, out, out_json, plan_changes},
     run,
@@ -22,7 +23,8 @@ Examples:
 
 The original plan is stored in the history's header. The scenario file is read from its original location, regardless
 of the current directory, and resolved with the same seed and backend. Exits with 0 if the plans match, or prints the
-differences and exits with 3. With --run, the exit code is that of the new run.";
+differences and exits with 3. If they match but the history is truncated, its header cannot be verified, and the exit
+code is 5. With --run, the exit code is that of the new run.";
 
 /// Arguments of `replay`.
 #[derive(Debug, clap::Args)]
@@ -42,7 +44,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn main(args: &Args) -> Ended {
-    let (plan, file) = plan_again(&args.dir)?;
+    let verified = history::Reader::open(&args.dir.join(history::FILE_NAME)).and_then(history::Reader::verify);
+    let (header, torn) = verified.or_fail_to("read the old run", Exit::Usage)?;
+    let exit = exit_for_truncation(&args.dir, torn.as_deref());
+    let (plan, file) = plan_again(&args.dir, header)?;
     if args.run {
         note("same plan; running it again");
         let file = file.display().to_string();
@@ -59,12 +64,11 @@ pub(crate) fn main(args: &Args) -> Ended {
             ));
         }
     }
-    Ok(Exit::Pass)
+    Ok(exit)
 }
 
 /// Returns the plan of the run in `dir` and the path of its scenario, if that still resolves to the same plan.
-fn plan_again(dir: &Path) -> Ended<(Plan, PathBuf)> {
-    let header = history::read_header(&dir.join(history::FILE_NAME)).or_fail_to("read the old run", Exit::Usage)?;
+fn plan_again(dir: &Path, header: history::Header) -> Ended<(Plan, PathBuf)> {
     let directory = header.versions.get("directory").cloned().unwrap_or_default();
     let old = header.plan;
     let file = locate_scenario(&old.path, Path::new(&directory), dir);

@@ -16,7 +16,8 @@ Examples:
   firedrill report runs/leader-kill/42          regenerate report.html and the other files in place
   firedrill report runs/leader-kill/42 --out /tmp/look
 
-The history is not modified. Exits with 0 if the files were written, regardless of the run's verdict.";
+The history is not modified. Exits with 0 if the files were written, regardless of the run's verdict, or with 5
+if they were written from a truncated history.";
 
 /// Arguments of `report`.
 #[derive(Debug, clap::Args)]
@@ -37,6 +38,7 @@ pub(crate) fn main(args: &Args) -> Ended {
         return fail(Exit::Usage, why);
     }
     let mut analyzer = check::Analyzer::new();
+    let mut exits = Vec::new();
     for run in runs {
         let analysis = analyzer.analyze(&run);
         let analysis = analysis.or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
@@ -53,8 +55,9 @@ pub(crate) fn main(args: &Args) -> Ended {
             let path = out_dir.join(output.file_name);
             out(&format!("{}  {}\n", path.display(), output.description));
         }
+        exits.push(check::exit_for_truncation(&run, analysis.torn.as_deref()));
     }
-    Ok(Exit::Pass)
+    Ok(Exit::worst(exits))
 }
 
 #[cfg(test)]

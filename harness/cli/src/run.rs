@@ -243,15 +243,21 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
 enum ResumeError {
     #[error(transparent)]
     History(#[from] history::HistoryError),
+    #[error("its history is incomplete: {0}")]
+    Truncated(String),
     #[error(transparent)]
     NewPlan(#[from] plan::PlanError),
     #[error("it holds a run of a different plan:\n{changes}")]
     DifferentPlan { changes: String },
 }
 
-/// Checks that the run in `dir` followed the plan that `loaded` resolves to now. The error lists the differences.
+/// Checks that the run in `dir` has an intact history, and followed the plan that `loaded` resolves to now. The error
+/// lists the differences.
 fn same_plan(dir: &Path, loaded: &LoadedScenario, seed: u64, backend: &str) -> Result<(), ResumeError> {
-    let old = history::read_header(&dir.join(history::FILE_NAME))?.plan;
+    let old = match history::Reader::open(&dir.join(history::FILE_NAME))?.verify()? {
+        (header, None) => header.plan,
+        (_, Some(torn)) => return Err(ResumeError::Truncated(torn)),
+    };
     let mut new = plan::plan(loaded, Some(seed), backend)?;
     new.path.clone_from(&old.path);
     plan_changes(&old, &new).map_or(Ok(()), |changes| Err(ResumeError::DifferentPlan { changes }))

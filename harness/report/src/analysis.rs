@@ -44,6 +44,8 @@ const SIMULATED: &str = "this run was simulated: its times exclude CPU, disk and
 pub struct RunAnalysis {
     /// The analyzed history.
     pub history: History,
+    /// Where the history's file was truncated, or `None` if it is complete.
+    pub torn: Option<String>,
     /// One result per check.
     pub findings: Vec<Finding>,
     /// Recovery metrics by system.
@@ -216,6 +218,7 @@ pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis 
     let repeated = repeated(&history, recovery.values().flat_map(|it| &it.rows));
     let mut analysis = RunAnalysis {
         history,
+        torn: torn.map(str::to_owned),
         findings,
         recovery,
         repeated,

@@ -128,6 +128,13 @@ pub(super) async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(harness_spans(&again).len(), again.len());
     assert_eq!(harness_spans(&again), harness_spans(&spans));
+
+    let file = bench.path("out").join(FILE_NAME);
+    let bytes = std::fs::read(&file).unwrap();
+    std::fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
+    let mut command = bench.firedrill(&["export", "out"]);
+    command.env(ENDPOINT, collector.endpoint());
+    assert_output(&collect(command, &mut collector).await.0, 5, &["truncated"]);
 }
 
 pub(super) fn bad_collector_costs_one_warning_and_not_the_verdict() {

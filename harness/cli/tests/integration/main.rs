@@ -7,6 +7,7 @@ mod calibration;
 #[path = "../common/mod.rs"]
 mod common;
 mod fuzz_smoke;
+mod history;
 mod long_history;
 mod mitigations;
 mod offline;
