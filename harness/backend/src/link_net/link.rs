@@ -1,4 +1,6 @@
 //! One link: accepts connections, relays them under its rules, and probes itself.
+//!
+//! Unless a rule sets a limit, only the limit on open files bounds the number of connections.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +16,7 @@ use firedrill_core::base::{RngStreams, RunClock, lock};
 use tokio::{
     net::TcpStream,
     runtime::Handle,
-    sync::{Semaphore, watch},
+    sync::watch,
     task::JoinSet,
 };
 
@@ -25,9 +27,6 @@ use super::{
     probe::{PendingProbe, Probe},
 };
 use crate::{BackendError, Count, Effect, ProbeResult, connect::Dialer};
-
-/// Maximum concurrent connections per link, including held ones. Further ones are reset.
-pub(super) const CONNECTIONS_MAX: usize = 1024;
 
 /// Routing for an expected probe connection.
 #[derive(Clone, Copy)]
@@ -46,7 +45,6 @@ pub(super) struct Link {
     dialer: Dialer,
     pub(super) halves: [Half; 2],
     pub(super) resets: watch::Sender<u64>,
-    open: Semaphore,
     accepted: AtomicU64,
     /// Open connections that count towards the connection limit.
     pub(super) connected: AtomicU32,
@@ -75,7 +73,6 @@ impl Link {
             dialer,
             halves: Default::default(),
             resets: watch::Sender::new(0),
-            open: Semaphore::new(CONNECTIONS_MAX),
             accepted: AtomicU64::new(0),
             connected: AtomicU32::new(0),
             probe_routes: Mutex::default(),
@@ -147,9 +144,6 @@ impl Link {
         clock: RunClock,
         streams: RngStreams,
     ) {
-        let Ok(_permit) = self.open.try_acquire() else {
-            return connection::reset(&client);
-        };
         let number = self.accepted.fetch_add(1, Ordering::Relaxed);
         let context = Context {
             halves: &self.halves,

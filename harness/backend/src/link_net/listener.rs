@@ -15,7 +15,7 @@ use tokio::{
 };
 
 /// The length of the accept queue.
-const BACKLOG: i32 = 1024;
+const BACKLOG: i32 = 4096;
 /// Pause after a failure to listen or accept, such as when descriptors have run out.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{
-    link::{CONNECTIONS_MAX, Link, listen},
+    link::{Link, listen},
     shared_proxy::{Links, PeerResolver, SharedProxy},
 };
 use crate::{BackendError, Count, Direction, Effect, LinkId, LinkRule, Plane, ProbeResult, Traffic, connect::Dialer};
@@ -291,7 +291,7 @@ impl LinkNet {
     pub async fn reset(&self, id: &LinkId) -> Result<usize, BackendError> {
         let link = self.find(id)?;
         self.on_link_thread(async move {
-            let count = usize::try_from(link.connected.load(Ordering::Relaxed)).unwrap_or(CONNECTIONS_MAX);
+            let count = link.connected.load(Ordering::Relaxed) as usize;
             link.halves[0].count(Effect::Reset, Count::connections(count as u64));
             link.resets.send_modify(|generation| *generation += 1);
             count

@@ -5,6 +5,7 @@
 //! half carries the reset back under its own rule.
 
 use std::{
+    cell::RefCell,
     collections::VecDeque,
     io::{self, Read as _},
     net::Shutdown,
@@ -29,6 +30,11 @@ const HELD_BYTES_MAX: usize = 64 * 1024;
 const DELAYED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum consecutive losses of one piece, which caps its extra delay at 3 s.
 const RETRANSMITS_MAX: u32 = 4;
+
+thread_local! {
+    /// Shared by all pumps, so that an idle connection costs no buffer.
+    static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
+}
 
 /// State shared by both halves of a connection. Index 0 is forward and 1 is backward.
 #[derive(Clone, Copy, Debug, Default)]
@@ -116,7 +122,6 @@ impl Pump<'_> {
     /// Runs until the connection has ended in both directions.
     pub(super) async fn run(mut self) -> End {
         let mut state = self.conn.subscribe();
-        let mut buffer = vec![0; READ_BYTES];
         let mut queue = Queue {
             pieces: VecDeque::new(),
             bytes: 0,
@@ -162,12 +167,12 @@ impl Pump<'_> {
                 writable = self.to.writable(), if blocked => if writable.is_err() { self.sink_died(&mut queue) },
                 () = self.clock.sleep_until(due.unwrap_or_default()), if due.is_some() && !blocked => {}
                 readable = self.from.readable(), if may_read => {
-                    let read = readable.and_then(|()| read_available(self.from, &mut buffer));
+                    let read = readable.and_then(|()| BUFFER.with_borrow_mut(|it| read_available(self.from, it)));
                     if rule.reset && !rule.cut && !self.is_probe && matches!(read, Ok(1..)) {
                         self.link.count(Effect::Reset, Count::connections(1));
                         return End::Reset;
                     }
-                    self.took(&mut queue, &rule, read, &buffer);
+                    BUFFER.with_borrow(|buffer| self.took(&mut queue, &rule, read, buffer));
                 }
             }
         }

@@ -17,7 +17,7 @@ use tokio::{net::TcpStream, task::JoinSet};
 use super::{
     connection::{self, Context},
     half::Half,
-    link::{CONNECTIONS_MAX, Link},
+    link::Link,
     listener::Listener,
 };
 use crate::{LinkId, Plane, connect::Dialer};
@@ -49,10 +49,6 @@ impl SharedProxy {
         let mut connections = JoinSet::new();
         loop {
             let (client, far) = listener.accept(&mut connections, proxy.clock).await;
-            if connections.len() >= CONNECTIONS_MAX {
-                connection::reset(&client);
-                continue;
-            }
             connections.spawn(Arc::clone(&proxy).serve(client, far, listener.address));
         }
     }
