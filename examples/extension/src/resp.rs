@@ -3,10 +3,7 @@
 
 use std::{io, net::SocketAddr};
 
-use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::TcpStream,
-};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 /// Maximum size of a reply, in bytes.
 const REPLY_MAX: u64 = 64 << 20;
@@ -30,7 +27,7 @@ pub(crate) async fn call(address: SocketAddr, command: &[&[u8]]) -> Result<Vec<V
     for argument in command {
         request.extend([format!("${}\r\n", argument.len()).as_bytes(), argument, b"\r\n"].concat());
     }
-    let mut stream = TcpStream::connect(address).await.map_err(Error::NotSent)?;
+    let mut stream = firedrill::backend::dial(address).await.map_err(Error::NotSent)?;
     stream.write_all(&request).await?;
 
     let mut reader = BufReader::new(stream.take(REPLY_MAX));

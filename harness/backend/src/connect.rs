@@ -1,8 +1,14 @@
-//! TCP probes that check whether an address accepts or refuses connections.
+//! Opens TCP connections to nodes, and checks whether an address accepts or refuses them.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
-use firedrill_core::base::{Nanos, RunClock};
+use firedrill_core::base::{Nanos, RunClock, lock};
 use tokio::net::TcpStream;
 
 use crate::{BackendError, info::BoxedFuture};
@@ -32,6 +38,38 @@ impl Dialer {
             Some(connect) => connect(address).await,
             None => TcpStream::connect(address).await,
         }
+    }
+}
+
+/// Where each relay of this process leads, by its address. That is a bound port of the host, so it is unique among runs.
+static RELAYS: Mutex<BTreeMap<SocketAddr, (Dialer, SocketAddr)>> = Mutex::new(BTreeMap::new());
+
+/// Connects to an address that a backend gave out for a node. Use it instead of [`TcpStream::connect`].
+///
+/// If the node has its own namespaces, the address is that of a relay on the host. This function skips the relay and
+/// returns a socket that is connected to the node itself, subject to the same faults.
+///
+/// # Errors
+/// Fails as [`TcpStream::connect`] does.
+pub async fn dial(address: SocketAddr) -> io::Result<TcpStream> {
+    let relay = lock(&RELAYS).get(&address).cloned();
+    let (dialer, upstream) = relay.unwrap_or((Dialer::default(), address));
+    dialer.connect(upstream).await
+}
+
+/// Makes [`dial`] skip a relay, until it is dropped.
+pub(crate) struct Shortcut(SocketAddr);
+
+impl Shortcut {
+    pub(crate) fn new(relay: SocketAddr, dialer: Dialer, upstream: SocketAddr) -> Self {
+        lock(&RELAYS).insert(relay, (dialer, upstream));
+        Self(relay)
+    }
+}
+
+impl Drop for Shortcut {
+    fn drop(&mut self) {
+        lock(&RELAYS).remove(&self.0);
     }
 }
 

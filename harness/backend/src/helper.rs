@@ -6,7 +6,7 @@
 use std::{
     io::{self, IoSlice, IoSliceMut},
     os::{
-        fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd},
+        fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd, RawFd},
         unix::process::CommandExt as _,
     },
     process::{Child, Command},
@@ -15,9 +15,10 @@ use std::{
 
 use nix::{
     errno::Errno,
+    libc::cmsghdr,
     sys::{
         signal::{SigHandler, Signal, signal},
-        socket::{ControlMessage, ControlMessageOwned, MsgFlags, recv, recvmsg, sendmsg},
+        socket::{ControlMessage, MsgFlags, recv, recvmsg, sendmsg},
     },
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -25,6 +26,9 @@ use socket2::{Domain, Socket, Type};
 
 /// Environment variable that holds the name of the helper to run.
 pub(crate) const HELPER: &str = "FIREDRILL_HELPER";
+
+/// Maximum file descriptors per message.
+pub(crate) const DESCRIPTORS_MAX: usize = 32;
 
 /// A kind of helper process. Define one with [`helper!`].
 pub(crate) struct Helper {
@@ -97,14 +101,14 @@ impl Channel {
     }
 
     pub(crate) fn send(&self, message: &impl Serialize) -> io::Result<()> {
-        self.send_with(message, None)
+        self.send_with(message, &[])
     }
 
-    /// Sends a message, optionally with a file descriptor.
-    pub(crate) fn send_with(&self, message: &impl Serialize, descriptor: Option<OwnedFd>) -> io::Result<()> {
+    /// Sends a message, with up to [`DESCRIPTORS_MAX`] sockets.
+    pub(crate) fn send_with(&self, message: &impl Serialize, sockets: &[Socket]) -> io::Result<()> {
         let bytes = serde_json::to_vec(message)?;
-        let raw = descriptor.as_ref().map(|it| [it.as_raw_fd()]);
-        let rights = raw.as_ref().map(|raw| ControlMessage::ScmRights(raw));
+        let raw = Vec::from_iter(sockets.iter().map(|it| it.as_raw_fd()));
+        let rights = (!raw.is_empty()).then(|| ControlMessage::ScmRights(&raw));
         let (socket, flags) = (self.0.as_raw_fd(), MsgFlags::MSG_NOSIGNAL);
         sendmsg::<()>(socket, &[IoSlice::new(&bytes)], rights.as_slice(), flags, None)?;
         Ok(())
@@ -115,8 +119,8 @@ impl Channel {
         Ok(self.receive_with()?.0)
     }
 
-    /// Receives a message and the file descriptor sent with it, if any.
-    pub(crate) fn receive_with<T: DeserializeOwned>(&self) -> io::Result<(T, Option<OwnedFd>)> {
+    /// Receives a message and the sockets sent with it, or as many of them as the limit on open files allows.
+    pub(crate) fn receive_with<T: DeserializeOwned>(&self) -> io::Result<(T, Vec<Socket>)> {
         let socket = self.0.as_raw_fd();
         let length = loop {
             match recv(socket, &mut [], MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC) {
@@ -125,15 +129,18 @@ impl Channel {
                 length => break length?,
             }
         };
-        let (mut bytes, mut space) = (vec![0; length], nix::cmsg_space!(i32));
+        let (mut bytes, mut space) = (vec![0; length], nix::cmsg_space!([RawFd; DESCRIPTORS_MAX]));
         let mut buffers = [IoSliceMut::new(&mut bytes)];
-        let received = recvmsg::<()>(socket, &mut buffers, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
-        let descriptor = match received.cmsgs()?.next() {
-            // SAFETY: the kernel has just created this descriptor, and nothing else refers to it.
-            Some(ControlMessageOwned::ScmRights(raw)) => raw.first().map(|raw| unsafe { OwnedFd::from_raw_fd(*raw) }),
-            _ => None,
-        };
-        Ok((serde_json::from_slice(&bytes)?, descriptor))
+        recvmsg::<()>(socket, &mut buffers, Some(&mut space), MsgFlags::MSG_CMSG_CLOEXEC)?;
+        // nix does not parse a truncated control message, whose descriptors would leak. It starts with its length.
+        let end = space.first_chunk().map_or(0, |length| usize::from_ne_bytes(*length));
+        let (raw, _) = space.get(size_of::<cmsghdr>()..end).unwrap_or_default().as_chunks();
+        // SAFETY: the kernel has just created these descriptors, and nothing else refers to them.
+        let sockets = raw
+            .iter()
+            .map(|raw| unsafe { Socket::from_raw_fd(RawFd::from_ne_bytes(*raw)) });
+        let sockets = sockets.collect();
+        Ok((serde_json::from_slice(&bytes)?, sockets))
     }
 }
 

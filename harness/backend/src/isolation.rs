@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct IsolationSpec {
     /// The node names, which are also their host names.
     pub nodes: Vec<String>,
+    /// The groups of clients. Each is a host on the nodes' network.
+    pub clients: Vec<String>,
     /// Whether nodes reach each other's reserved ports at 127.0.0.1. They then share one range of ephemeral ports.
     pub shared_loopback: bool,
     /// The TCP services outside the system that nodes can reach.

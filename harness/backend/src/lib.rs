@@ -43,6 +43,7 @@ use tokio::sync::broadcast;
 
 pub use capability::Capability;
 pub use config::BackendConfig;
+pub use connect::dial;
 #[cfg(feature = "docker")]
 pub use docker::ContainerTemplate;
 pub use exec::ExecSpec;

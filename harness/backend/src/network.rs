@@ -45,6 +45,7 @@ pub trait Network: Send + Sync {
     async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError>;
 
     /// Opens a link to `upstream` and returns the address to dial. Open links before starting the nodes that dial them.
+    /// Clients in this process connect with [`crate::dial`].
     ///
     /// # Errors
     /// Fails if the link is already open or no socket is available.
@@ -138,6 +139,16 @@ pub trait MixedLinks: Send + Sync {
         bytes: usize,
         timeout: Duration,
     ) -> Result<Vec<ProbeResult>, BackendError>;
+
+    /// Resets the connections of a link of either kind. By default only proxies can.
+    async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
+        self.proxies().reset(link).await
+    }
+
+    /// Counts the probe connections that a link of either kind admits. By default only proxies can.
+    async fn count_admitted(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
+        self.proxies().probe_connections(link, times).await
+    }
 }
 
 #[async_trait]
@@ -166,11 +177,11 @@ impl<B: MixedLinks> Links for B {
     }
 
     async fn reset(&self, link: &LinkId) -> Result<usize, BackendError> {
-        self.proxies().reset(link).await
+        self.reset_link(link).await
     }
 
     async fn probe_connections(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
-        self.proxies().probe_connections(link, times).await
+        self.count_admitted(link, times).await
     }
 
     async fn probe(&self, links: &[LinkId], bytes: usize, timeout: Duration) -> Result<Vec<ProbeResult>, BackendError> {

@@ -60,6 +60,7 @@ async fn measure(bench: &Bench) -> Result<()> {
     .await?;
     let isolation = IsolationSpec {
         nodes: vec!["n1".to_owned(), "n2".to_owned(), "n3".to_owned()],
+        clients: Vec::new(),
         shared_loopback: true,
         egress: Vec::new(),
     };

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{Count, Effect, connect::Dialer, socket_owner::is_open};
 
-/// Timeout for connecting upstream. On loopback, a connection is answered immediately or never.
+/// Timeout for connecting upstream. It expires if a cut lies between a relay and its node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parts of a link that a connection uses.

@@ -13,12 +13,7 @@ use std::{
 };
 
 use firedrill_core::base::{RngStreams, RunClock, lock};
-use tokio::{
-    net::TcpStream,
-    runtime::Handle,
-    sync::watch,
-    task::JoinSet,
-};
+use tokio::{net::TcpStream, runtime::Handle, sync::watch, task::JoinSet};
 
 use super::{
     connection::{self, Context},

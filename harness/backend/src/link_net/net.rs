@@ -18,7 +18,10 @@ use super::{
     link::{Link, listen},
     shared_proxy::{Links, PeerResolver, SharedProxy},
 };
-use crate::{BackendError, Count, Direction, Effect, LinkId, LinkRule, Plane, ProbeResult, Traffic, connect::Dialer};
+use crate::{
+    BackendError, Count, Direction, Effect, LinkId, LinkRule, Plane, ProbeResult, Traffic,
+    connect::{Dialer, Shortcut},
+};
 
 /// Maximum links per backend: enough for every ordered pair of 64 nodes.
 const LINKS_MAX: usize = 4096;
@@ -49,6 +52,7 @@ pub struct LinkNet {
     links: Links,
     nodes: Mutex<BTreeMap<String, Upstream>>,
     shared_proxies: Mutex<Vec<tokio::task::AbortHandle>>,
+    shortcuts: Mutex<Vec<Shortcut>>,
     /// A link that never has a rule. Probing it distinguishes a cut from a busy machine.
     control: Arc<Link>,
     /// Dropped to end the thread.
@@ -101,6 +105,7 @@ impl LinkNet {
             links: Links::default(),
             nodes: Mutex::default(),
             shared_proxies: Mutex::default(),
+            shortcuts: Mutex::default(),
             control,
             _stop: stop,
             thread: Mutex::new(Some(thread)),
@@ -180,6 +185,32 @@ impl LinkNet {
         upstream: SocketAddr,
         resolver: Option<PeerResolver>,
     ) -> Result<SocketAddr, BackendError> {
+        self.spawn_shared_proxy(to, on, (upstream, self.dialer(to)), resolver)
+            .await
+    }
+
+    /// Opens a relay on the local address `on`, which has no rules and connects to node `to` with `dialer`. Returns the
+    /// address to dial. [`crate::dial`] skips the relay.
+    pub(crate) async fn open_relay(
+        &self,
+        to: &str,
+        on: IpAddr,
+        (upstream, dialer): (SocketAddr, Dialer),
+    ) -> Result<SocketAddr, BackendError> {
+        let address = self
+            .spawn_shared_proxy(to, on, (upstream, dialer.clone()), None)
+            .await?;
+        lock(&self.shortcuts).push(Shortcut::new(address, dialer, upstream));
+        Ok(address)
+    }
+
+    async fn spawn_shared_proxy(
+        &self,
+        to: &str,
+        on: IpAddr,
+        (upstream, dialer): (SocketAddr, Dialer),
+        resolver: Option<PeerResolver>,
+    ) -> Result<SocketAddr, BackendError> {
         if lock(&self.shared_proxies).len() >= LINKS_MAX {
             return Err(BackendError::Limit(format!(
                 "cannot open more than {LINKS_MAX} shared proxies"
@@ -188,7 +219,7 @@ impl LinkNet {
         let proxy = SharedProxy {
             to: to.to_owned(),
             upstream,
-            dialer: self.dialer(to),
+            dialer,
             resolver,
             links: Arc::clone(&self.links),
             clock: self.clock,
@@ -395,6 +426,8 @@ impl LinkNet {
     }
 
     fn close_shared_proxies(&self) {
+        // Another run may take a port as soon as it is closed.
+        lock(&self.shortcuts).clear();
         for proxy in lock(&self.shared_proxies).drain(..) {
             proxy.abort();
         }

@@ -1,8 +1,8 @@
-//! The addresses of a system's nodes. They exist only inside its namespaces, so every run uses the same ones.
+//! The addresses of a system's hosts. They exist only inside its namespaces, so every run uses the same ones.
 
 use std::{net::Ipv4Addr, ops::RangeInclusive};
 
-/// Maximum nodes per system.
+/// Maximum nodes per system, and maximum groups of clients.
 pub(super) const NODES_MAX: usize = 32;
 /// Length of the subnet prefix.
 pub(super) const PREFIX: u8 = 24;
@@ -14,30 +14,43 @@ pub(super) const OUTSIDE: u8 = 0xff;
 
 pub(super) type Mac = [u8; 6];
 
-/// A node's position in its system, from 0.
-pub(super) type NodeIndex = u8;
+/// A host's position on the network, from 0. The nodes come first, and then the groups of clients.
+pub(super) type HostIndex = u8;
 
-pub(super) const fn ip(node: NodeIndex) -> Ipv4Addr {
-    Ipv4Addr::new(10, 77, 0, 11 + node)
+pub(super) const fn ip(host: HostIndex) -> Ipv4Addr {
+    Ipv4Addr::new(10, 77, 0, 11 + host)
 }
 
-/// Returns the address of a node's interface. The bridge delivers frames for it directly.
-pub(super) const fn mac(node: NodeIndex) -> Mac {
-    [0x02, 0xfd, 0, 0, 0, node]
+/// Returns the address of a host's interface. The bridge delivers frames for it directly.
+pub(super) const fn mac(host: HostIndex) -> Mac {
+    [0x02, 0xfd, 0, 0, 0, host]
 }
 
 /// Returns an address that the bridge does not know, so it passes frames for it to the switch.
-pub(super) const fn diverted_mac(node: NodeIndex) -> Mac {
-    [0x02, 0xfd, 0, 0, 1, node]
+pub(super) const fn diverted_mac(host: HostIndex) -> Mac {
+    [0x02, 0xfd, 0, 0, 1, host]
 }
 
-/// Returns the number of the routing table that leads to a node.
-pub(super) const fn table(node: NodeIndex) -> u8 {
-    100 + node
+/// Returns the number of the routing table that leads to a host.
+pub(super) const fn table(host: HostIndex) -> u8 {
+    100 + host
+}
+
+/// The routing table that leads from a group of clients to the switch.
+pub(super) const SWITCH_TABLE: u8 = 99;
+/// The port to which the harness opens probe connections. It is in no range of ephemeral ports.
+pub(super) const PROBE_PORT: u16 = u16::MAX;
+
+/// Returns the ephemeral ports of a group of clients. They lie below those of the nodes, so that a node can tell from
+/// the port where a reply to 127.0.0.1 must go.
+pub(super) const fn client_ports(group: u8, groups: u8) -> RangeInclusive<u16> {
+    let share = (32_768 - 1024) / groups as u16;
+    let first = 1024 + group as u16 * share;
+    first..=first + share - 1
 }
 
 /// Returns a node's share of the ephemeral ports.
-pub(super) const fn ephemeral_ports(node: NodeIndex, nodes: u8) -> RangeInclusive<u16> {
+pub(super) const fn ephemeral_ports(node: HostIndex, nodes: u8) -> RangeInclusive<u16> {
     let share = 32_000 / nodes as u16;
     let first = 32_768 + node as u16 * share;
     first..=first + share - 1

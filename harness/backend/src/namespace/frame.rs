@@ -6,7 +6,7 @@ use etherparse::{
     Icmpv4Type, LaxNetSlice, LaxSlicedPacket, PacketBuilder, TcpSlice, TransportSlice, icmpv4::DestUnreachableHeader,
 };
 
-use super::addresses::{NodeIndex, OUTSIDE, mac};
+use super::addresses::{HostIndex, OUTSIDE, PROBE_PORT, mac};
 
 /// Size of the `virtio_net_hdr` before each frame.
 const OFFLOAD_HEADER: usize = 10;
@@ -22,8 +22,8 @@ const TTL: u8 = 64;
 /// Where a frame is going.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Destination {
-    Node(NodeIndex),
-    /// Broadcast or multicast.
+    Host(HostIndex),
+    /// Every node: a broadcast, a multicast, or a client's reset whose node is unknown.
     All,
     /// An address outside the system.
     Outside,
@@ -36,14 +36,14 @@ pub(super) enum Origin {
     Target,
     /// The harness.
     Probe,
-    /// A node's kernel, which also sends ICMP in reply to late probes.
-    Icmp,
+    /// A kernel: ICMP, which also answers late probes, or a reset that goes to every node.
+    Kernel,
 }
 
 /// A received frame.
 pub(super) struct Frame<'a> {
-    bytes: &'a [u8],
-    pub(super) from: NodeIndex,
+    pub(super) bytes: &'a [u8],
+    pub(super) from: HostIndex,
     pub(super) to: Destination,
     source: Ipv4Addr,
     destination: Ipv4Addr,
@@ -58,10 +58,12 @@ impl<'a> Frame<'a> {
         let Some(LaxNetSlice::Ipv4(ip)) = &packet.net else {
             return None;
         };
+        let is_reset = matches!(&packet.transport, Some(TransportSlice::Tcp(tcp)) if tcp.rst());
         let to = match (ethernet[0] & 1, ethernet[5]) {
             (1, _) => Destination::All,
+            (_, OUTSIDE) if is_reset && ip.header().destination_addr().is_loopback() => Destination::All,
             (_, OUTSIDE) => Destination::Outside,
-            (_, node) => Destination::Node(node),
+            (_, host) => Destination::Host(host),
         };
         Some(Self {
             bytes,
@@ -81,8 +83,19 @@ impl<'a> Frame<'a> {
     pub(super) fn origin(&self) -> Origin {
         match &self.transport {
             Some(TransportSlice::Udp(udp)) if udp.payload().starts_with(PROBE) => Origin::Probe,
-            Some(TransportSlice::Icmpv4(_)) => Origin::Icmp,
+            Some(TransportSlice::Tcp(tcp)) if [tcp.source_port(), tcp.destination_port()].contains(&PROBE_PORT) => {
+                Origin::Probe
+            }
+            Some(TransportSlice::Tcp(_)) if self.to == Destination::All => Origin::Kernel,
+            Some(TransportSlice::Icmpv4(_)) => Origin::Kernel,
             _ => Origin::Target,
+        }
+    }
+
+    pub(super) const fn tcp(&self) -> Option<&TcpSlice<'a>> {
+        match &self.transport {
+            Some(TransportSlice::Tcp(tcp)) => Some(tcp),
+            _ => None,
         }
     }
 
@@ -97,7 +110,7 @@ impl<'a> Frame<'a> {
     }
 
     /// Returns a copy that the bridge delivers to `node`.
-    pub(super) fn addressed_to(&self, node: NodeIndex) -> Vec<u8> {
+    pub(super) fn addressed_to(&self, node: HostIndex) -> Vec<u8> {
         let mut copy = self.bytes.to_vec();
         // The switch's own source address keeps the bridge from learning the sender on the wrong port.
         copy[OFFLOAD_HEADER..][..12].copy_from_slice(&[mac(node), mac(OUTSIDE)].concat());
@@ -122,7 +135,7 @@ impl<'a> Frame<'a> {
     }
 
     /// If this is a TCP segment with data, returns a reset for its sender and one for its `receiver`.
-    pub(super) fn resets(&self, receiver: NodeIndex) -> Option<[Vec<u8>; 2]> {
+    pub(super) fn resets(&self, receiver: HostIndex) -> Option<[Vec<u8>; 2]> {
         match &self.transport {
             Some(TransportSlice::Tcp(tcp)) if !tcp.payload().is_empty() => {
                 Some([self.reset(tcp, None)?, self.reset(tcp, Some(receiver))?])
@@ -132,7 +145,7 @@ impl<'a> Frame<'a> {
     }
 
     /// Builds a reset for the `receiver` of `tcp`, or else for its sender. See RFC 9293, section 3.5.2.
-    fn reset(&self, tcp: &TcpSlice<'_>, receiver: Option<NodeIndex>) -> Option<Vec<u8>> {
+    fn reset(&self, tcp: &TcpSlice<'_>, receiver: Option<HostIndex>) -> Option<Vec<u8>> {
         let sender = (self.source.octets(), tcp.source_port());
         let other = (self.destination.octets(), tcp.destination_port());
         let (from, to, sequence) = match receiver {

@@ -6,15 +6,16 @@
 use std::{
     fs::{self, File},
     io,
-    os::fd::{AsRawFd as _, OwnedFd},
+    os::fd::AsRawFd as _,
     path::Path,
     process::{Child, Stdio},
-    sync::Mutex,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use firedrill_core::base::lock;
 use nix::{
+    errno::Errno,
     mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
     unistd::{getegid, geteuid},
@@ -23,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
 
 use super::{
-    addresses::{NODES_MAX, NodeIndex, ip},
+    addresses::{HostIndex, NODES_MAX, ip},
     entry::{self, HOSTS, NodeEntry, SHM},
     netlink::Netlink,
     wiring,
@@ -61,8 +62,9 @@ pub(crate) struct Holder {
 impl Holder {
     /// Creates the namespaces. Also returns the switch's packet socket. Blocks.
     pub(crate) fn start(spec: &IsolationSpec) -> io::Result<(Self, Socket)> {
-        if spec.nodes.len() > NODES_MAX {
-            return Err(io::Error::other(format!("a system can have at most {NODES_MAX} nodes")));
+        if spec.nodes.len().max(spec.clients.len()) > NODES_MAX {
+            let limit = format!("a system can have at most {NODES_MAX} nodes, and as many groups of clients");
+            return Err(io::Error::other(limit));
         }
         let (child, channel) = HOLDER.spawn(|command| {
             command.stdout(Stdio::null()).stderr(Stdio::null());
@@ -73,29 +75,41 @@ impl Holder {
             channel: Mutex::new(channel),
             entries: Vec::new(),
         };
-        let switch;
+        let mut switch;
         (holder.entries, switch) = holder.call(spec)?;
-        Ok((holder, switch))
+        Ok((holder, switch.remove(0)))
     }
 
     /// Returns how a node enters its namespaces.
-    pub(crate) fn entry(&self, node: NodeIndex) -> NodeEntry {
+    pub(crate) fn entry(&self, node: HostIndex) -> NodeEntry {
         self.entries[usize::from(node)].clone()
     }
 
-    /// Opens a socket in a node's network namespace. Blocks.
-    pub(super) fn socket(&self, node: NodeIndex, kind: SocketKind) -> io::Result<Socket> {
-        let ((), socket) = self.call(&(node, kind))?;
-        Ok(socket)
+    /// Opens a socket in a host's network namespace.
+    pub(super) async fn socket(self: &Arc<Self>, host: HostIndex, kind: SocketKind) -> io::Result<Socket> {
+        Ok(self.sockets(host, kind, 1).await?.remove(0))
     }
 
-    fn call<T: serde::de::DeserializeOwned>(&self, request: &impl Serialize) -> io::Result<(T, Socket)> {
+    /// Opens at least one and at most `count` sockets in a host's network namespace.
+    pub(super) async fn sockets(
+        self: &Arc<Self>,
+        host: HostIndex,
+        kind: SocketKind,
+        count: usize,
+    ) -> io::Result<Vec<Socket>> {
+        let holder = Arc::clone(self);
+        let ((), sockets) = tokio::task::spawn_blocking(move || holder.call::<()>(&(host, kind, count))).await??;
+        Ok(sockets)
+    }
+
+    /// Returns the reply, and at least one socket. Blocks.
+    fn call<T: serde::de::DeserializeOwned>(&self, request: &impl Serialize) -> io::Result<(T, Vec<Socket>)> {
         let channel = lock(&self.channel);
         channel.send(request)?;
         // After a timeout, the late reply would be taken for that of the next request.
         match channel.receive_with().inspect_err(|_| channel.hang_up())? {
-            (Ok(reply), Some(socket)) => Ok((reply, socket.into())),
-            (Ok(_), None) => Err(io::Error::other("too many open files to receive a socket")),
+            (Ok(_), sockets) if sockets.is_empty() => Err(Errno::EMFILE.into()),
+            (Ok(reply), sockets) => Ok((reply, sockets)),
             (Err(Failure(reason)), _) => Err(io::Error::other(reason)),
         }
     }
@@ -113,20 +127,21 @@ fn main(channel: &Channel) -> io::Result<()> {
     let mut namespaces = Vec::new();
     reply(channel, create(&spec, &mut namespaces))?;
     loop {
-        let (node, kind): (usize, SocketKind) = channel.receive()?;
-        reply(channel, open(&namespaces[node].0, kind).map(|socket| ((), socket)))?;
+        let (host, kind, count): (usize, SocketKind, usize) = channel.receive()?;
+        let entered = setns(&namespaces[host], CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
+        let sockets = entered.and_then(|()| (0..count).map(|_| open(kind)).collect::<io::Result<Vec<_>>>());
+        reply(channel, sockets.map(|sockets| ((), sockets)))?;
     }
 }
 
-fn reply<T: Serialize>(channel: &Channel, result: io::Result<(T, Socket)>) -> io::Result<()> {
+fn reply<T: Serialize>(channel: &Channel, result: io::Result<(T, Vec<Socket>)>) -> io::Result<()> {
     match result {
-        Ok((value, socket)) => channel.send_with(&Ok::<T, Failure>(value), Some(OwnedFd::from(socket))),
+        Ok((value, sockets)) => channel.send_with(&Ok::<T, Failure>(value), &sockets),
         Err(error) => channel.send(&Err::<T, _>(Failure(error.to_string()))),
     }
 }
 
-fn open(namespace: &File, kind: SocketKind) -> io::Result<Socket> {
-    setns(namespace, CloneFlags::CLONE_NEWNET)?;
+fn open(kind: SocketKind) -> io::Result<Socket> {
     let (domain, kind) = match kind {
         SocketKind::Netlink => return Ok(Netlink::open()?.0),
         SocketKind::Tcp => (Domain::IPV4, Type::STREAM),
@@ -136,8 +151,8 @@ fn open(namespace: &File, kind: SocketKind) -> io::Result<Socket> {
     Socket::new(domain, kind.nonblocking(), None)
 }
 
-/// Creates everything, and stores each node's network and IPC namespace in `namespaces`.
-fn create(spec: &IsolationSpec, namespaces: &mut Vec<(File, File)>) -> io::Result<(Vec<NodeEntry>, Socket)> {
+/// Creates everything, and stores each host's network namespace in `namespaces`, followed by the IPC namespaces.
+fn create(spec: &IsolationSpec, namespaces: &mut Vec<File>) -> io::Result<(Vec<NodeEntry>, Vec<Socket>)> {
     let own = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
     // With privileges, a user namespace would only get in the way of nodes that switch users.
     let user_namespace = unshare(own).is_err();
@@ -152,20 +167,21 @@ fn create(spec: &IsolationSpec, namespaces: &mut Vec<(File, File)>) -> io::Resul
     }
     store_files(spec).to("mount a tmpfs")?;
     let (switch, networks) = wiring::build(spec)?;
+    *namespaces = networks;
     let mut entries = Vec::new();
-    for (name, network) in spec.nodes.iter().zip(networks) {
+    for (node, name) in spec.nodes.iter().enumerate() {
         unshare(CloneFlags::CLONE_NEWIPC).to("create an IPC namespace")?;
         let ipc = File::open("/proc/self/ns/ipc")?;
         entries.push(NodeEntry {
             name: name.clone(),
             holder: std::process::id(),
             user_namespace,
-            network: network.as_raw_fd(),
+            network: namespaces[node].as_raw_fd(),
             ipc: ipc.as_raw_fd(),
         });
-        namespaces.push((network, ipc));
+        namespaces.push(ipc);
     }
-    Ok((entries, switch))
+    Ok((entries, vec![switch]))
 }
 
 /// Mounts a tmpfs that only the holder sees, with the hosts file and each node's shared memory directory.

@@ -3,9 +3,9 @@
 //! Namespaces separate faults here. They are not a security sandbox.
 //!
 //! ```text
-//!  n1: eth0 ──┐                      A node's neighbour table decides the path to each peer:
-//!  n2: eth0 ──┼── bridge ── switch   straight across the kernel's bridge or, while a rule is
-//!  n3: eth0 ──┘                      set, through the switch, which is a thread of the harness.
+//!       n1: eth0 ──┐                      A host's neighbour table decides the path to each other one:
+//!       n2: eth0 ──┼── bridge ── switch   straight across the kernel's bridge or, while a rule is
+//!  clients: eth0 ──┘                      set, through the switch, which is a thread of the harness.
 //! ```
 //!
 //! - `addresses`: IP addresses, MAC addresses and port ranges.
@@ -13,10 +13,13 @@
 //! - `wiring`, `netlink`: create the devices, routes and neighbour entries.
 //! - `entry`: moves a starting node into its namespaces.
 //! - `network`: the harness's handle: rules, probes and connections to nodes.
-//! - `switch`, `shaper`, `frame`: apply rules to packets.
+//! - `clients`: connects from the network namespace of a group of clients.
+//! - `switch`, `shaper`, `connections`, `frame`: apply rules to packets.
 //! - `egress`: relays connections from nodes to services outside.
 
 mod addresses;
+mod clients;
+mod connections;
 pub(crate) mod egress;
 mod entry;
 mod frame;

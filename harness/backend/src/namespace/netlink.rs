@@ -11,9 +11,9 @@ use std::{
 use nix::libc::{
     AF_BRIDGE, AF_INET, AF_NETLINK, IFA_ADDRESS, IFA_BROADCAST, IFA_LOCAL, IFF_UP, IFLA_ADDRESS, IFLA_GSO_MAX_SEGS,
     IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU, IFLA_NET_NS_FD, IFLA_PROTINFO,
-    NDA_DST, NDA_LLADDR, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NTF_MASTER, NUD_NOARP, NUD_PERMANENT,
-    RT_TABLE_LOCAL, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_PREFSRC, RTM_DELRULE, RTM_NEWADDR, RTM_NEWLINK,
-    RTM_NEWNEIGH, RTM_NEWROUTE, RTM_NEWRULE, RTM_SETLINK, RTN_UNICAST, RTPROT_BOOT,
+    IPPROTO_TCP, NDA_DST, NDA_LLADDR, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NTF_MASTER, NUD_NOARP,
+    NUD_PERMANENT, RT_TABLE_LOCAL, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_PREFSRC, RTM_DELRULE, RTM_NEWADDR,
+    RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTM_NEWRULE, RTM_SETLINK, RTN_UNICAST, RTPROT_BOOT,
 };
 use socket2::{Domain, Socket, Type};
 
@@ -30,6 +30,8 @@ const FR_ACT_TO_TBL: u8 = 1;
 const FRA_DST: u16 = 1;
 const FRA_IIFNAME: u16 = 3;
 const FRA_PRIORITY: u16 = 6;
+const FRA_FWMARK: u16 = 10;
+const FRA_IP_PROTO: u16 = 22;
 const FRA_SPORT_RANGE: u16 = 23;
 const FRA_DPORT_RANGE: u16 = 24;
 const HEADER: usize = 16;
@@ -39,6 +41,15 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Device {
     pub(super) index: u32,
     pub(super) name: String,
+}
+
+/// A condition of a routing rule.
+pub(super) enum Selector {
+    SourcePorts(RangeInclusive<u16>),
+    DestinationPorts(RangeInclusive<u16>),
+    /// The socket's `SO_MARK`.
+    Mark(u32),
+    Tcp,
 }
 
 /// A routing socket. It acts on the network namespace in which it was opened.
@@ -150,29 +161,29 @@ impl Netlink {
         self.request(RTM_NEWROUTE, NLM_F_CREATE, &parts)
     }
 
-    /// Moves the lookup of local addresses behind the rules of [`Netlink::route_loopback_ports`].
+    /// Moves the lookup of local addresses behind the rules of [`Netlink::route_loopback`].
     pub(super) fn demote_local_table(&self) -> io::Result<()> {
         self.request(RTM_NEWRULE, NLM_F_CREATE, &[rule(0, RT_TABLE_LOCAL, 100)])?;
         self.request(RTM_DELRULE, 0, &[rule(0, RT_TABLE_LOCAL, 0)])
     }
 
-    /// Routes outgoing packets for 127.0.0.1 by `table` if their ports are in the given ranges.
-    pub(super) fn route_loopback_ports(
-        &self,
-        table: u8,
-        source: Option<RangeInclusive<u16>>,
-        destination: RangeInclusive<u16>,
-    ) -> io::Result<()> {
-        let range = |kind, ports: RangeInclusive<u16>| {
+    /// Routes outgoing packets for 127.0.0.1 by `table` if they match all `selectors`. The rule with the most selectors
+    /// wins.
+    pub(super) fn route_loopback(&self, table: u8, selectors: &[Selector]) -> io::Result<()> {
+        let range = |kind, ports: &RangeInclusive<u16>| {
             attribute(kind, &[ports.start().to_ne_bytes(), ports.end().to_ne_bytes()].concat())
         };
-        let parts = [
-            rule(32, table, 10),
+        let mut parts = vec![
+            rule(32, table, 10 - selectors.len() as u32),
             attribute(FRA_DST, &Ipv4Addr::LOCALHOST.octets()),
             attribute(FRA_IIFNAME, b"lo\0"),
-            source.map(|ports| range(FRA_SPORT_RANGE, ports)).unwrap_or_default(),
-            range(FRA_DPORT_RANGE, destination),
         ];
+        parts.extend(selectors.iter().map(|selector| match selector {
+            Selector::SourcePorts(ports) => range(FRA_SPORT_RANGE, ports),
+            Selector::DestinationPorts(ports) => range(FRA_DPORT_RANGE, ports),
+            Selector::Mark(mark) => attribute(FRA_FWMARK, &mark.to_ne_bytes()),
+            Selector::Tcp => attribute(FRA_IP_PROTO, &[IPPROTO_TCP as u8]),
+        }));
         self.request(RTM_NEWRULE, NLM_F_CREATE, &parts)
     }
 

@@ -1,4 +1,4 @@
-//! The harness's handle to a system's namespaces: addresses, rules between nodes, probes and connections.
+//! The harness's handle to a system's namespaces: addresses, rules between hosts, probes and connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,7 @@ use std::{
 };
 
 use firedrill_core::base::{Nanos, RngStreams, RunClock, lock};
-use socket2::Socket;
+use futures_util::future::try_join_all;
 use tokio::{
     net::{TcpSocket, UdpSocket},
     sync::mpsc,
@@ -17,40 +17,50 @@ use tokio::{
 };
 
 use super::{
-    addresses::{NodeIndex, diverted_mac, ephemeral_ports, ip, mac, table},
+    addresses::{HostIndex, PROBE_PORT, client_ports, diverted_mac, ephemeral_ports, ip, mac, table},
+    clients::{ClientHost, ClientLink},
     egress,
     entry::NodeEntry,
     frame::{DNS_PORT, PROBE},
     holder::{Holder, SocketKind},
-    netlink::Netlink,
+    netlink::{
+        Netlink,
+        Selector::{DestinationPorts, SourcePorts},
+    },
     shaper::{Pair, Shaper},
     switch::Switch,
     wiring::ETH0,
 };
 use crate::{
-    BackendError, Direction, Endpoint, HalfProbe, IsolationSpec, LinkId, LinkRule, ProbeResult, Traffic,
+    BackendError, Count, Direction, Effect, Endpoint, HalfProbe, IsolationSpec, LinkId, LinkRule, ProbeResult, Traffic,
     connect::Dialer, helper::Context as _,
 };
 
 /// Maximum wait for the kernel to bring new interfaces up.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum wait for a probe connection.
+const PROBE_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The namespaces and packet network of one system. Dropping it removes them.
 pub(crate) struct Network {
     nodes: Vec<String>,
+    clients: Vec<Arc<ClientHost>>,
     shared_loopback: bool,
     holder: Arc<Holder>,
     switch: Switch,
     clock: RunClock,
     state: Mutex<State>,
+    /// Held while a node listens on [`PROBE_PORT`].
+    probe_port: tokio::sync::Mutex<()>,
     _egress: JoinSet<()>,
 }
 
 struct State {
-    /// Each node's routing socket.
+    /// Each host's routing socket.
     netlink: Vec<Netlink>,
     /// The rules of each open link, by direction.
     links: BTreeMap<LinkId, [LinkRule; 2]>,
+    client_links: BTreeMap<LinkId, Arc<ClientLink>>,
 }
 
 impl std::fmt::Debug for Network {
@@ -65,11 +75,16 @@ impl Network {
         let (holder, socket) = tokio::task::spawn_blocking(move || Holder::start(&owned)).await??;
         let (holder, count) = (Arc::new(holder), spec.nodes.len() as u8);
         let (mut netlink, mut relays) = (Vec::new(), JoinSet::new());
+        let groups = spec.clients.len() as u8;
+        for host in 0..count + groups {
+            netlink.push(Netlink(holder.socket(host, SocketKind::Netlink).await?));
+        }
         for node in 0..count {
-            netlink.push(Netlink(open(&holder, node, SocketKind::Netlink).await?));
             for service in &spec.egress {
                 let is_ipv6 = service.address.is_ipv6();
-                let socket = open(&holder, node, if is_ipv6 { SocketKind::Tcp6 } else { SocketKind::Tcp }).await;
+                let socket = holder
+                    .socket(node, if is_ipv6 { SocketKind::Tcp6 } else { SocketKind::Tcp })
+                    .await;
                 match socket.and_then(|socket| egress::listen(socket, service.clone(), clock)) {
                     // `localhost` may resolve to ::1 on a kernel without IPv6.
                     Err(_) if is_ipv6 => {}
@@ -77,19 +92,31 @@ impl Network {
                 }
             }
         }
+        let client = |(group, name): (u8, &String)| {
+            Arc::new(ClientHost::new(
+                name,
+                count + group,
+                client_ports(group, groups),
+                &holder,
+            ))
+        };
+        let clients = (0..).zip(&spec.clients).map(client).collect();
         let network = Self {
             nodes: spec.nodes.clone(),
+            clients,
             shared_loopback: spec.shared_loopback,
             holder,
-            switch: Switch::start(socket, Shaper::new(count, streams), clock)?,
+            switch: Switch::start(socket, Shaper::new(count, count + groups, streams), clock)?,
             clock,
             state: Mutex::new(State {
                 netlink,
                 links: BTreeMap::new(),
+                client_links: BTreeMap::new(),
             }),
+            probe_port: tokio::sync::Mutex::default(),
             _egress: relays,
         };
-        let pairs: BTreeSet<Pair> = (1..count).flat_map(|node| [(0, node), (node, 0)]).collect();
+        let pairs: BTreeSet<Pair> = (1..count + groups).flat_map(|host| [(0, host), (host, 0)]).collect();
         let deadline = clock.now().plus(CARRIER_TIMEOUT);
         loop {
             let probed = network.probe_pairs(&pairs, Duration::from_millis(20)).await?;
@@ -102,9 +129,9 @@ impl Network {
         }
     }
 
-    fn index(&self, node: &str) -> Result<NodeIndex, BackendError> {
+    fn index(&self, node: &str) -> Result<HostIndex, BackendError> {
         let position = self.nodes.iter().position(|name| name == node);
-        Ok(position.ok_or_else(|| BackendError::UnknownNode(node.to_owned()))? as NodeIndex)
+        Ok(position.ok_or_else(|| BackendError::UnknownNode(node.to_owned()))? as HostIndex)
     }
 
     pub(crate) fn ip(&self, node: &str) -> Result<IpAddr, BackendError> {
@@ -141,8 +168,11 @@ impl Network {
             let [at_node, at_peer] = [node, peer].map(|it| &state.netlink[usize::from(it)]);
             let mut ports = ports.iter().map(|port| *port..=*port);
             let routed = ports.try_for_each(|port| {
-                at_peer.route_loopback_ports(table(node), None, port.clone())?;
-                at_node.route_loopback_ports(table(peer), Some(port), ephemeral_ports(peer, count))
+                at_peer.route_loopback(table(node), &[DestinationPorts(port.clone())])?;
+                at_node.route_loopback(
+                    table(peer),
+                    &[SourcePorts(port), DestinationPorts(ephemeral_ports(peer, count))],
+                )
             });
             routed.map_err(BackendError::os("route a loopback port to its node"))?;
         }
@@ -158,7 +188,7 @@ impl Network {
             Box::pin(async move {
                 let holder = holder.ok_or(io::ErrorKind::ConnectionRefused)?;
                 let connect = async |to: Ipv4Addr| {
-                    let socket = TcpSocket::from_std_stream(open(&holder, node, SocketKind::Tcp).await?.into());
+                    let socket = TcpSocket::from_std_stream(holder.socket(node, SocketKind::Tcp).await?.into());
                     socket.connect((to, address.port()).into()).await
                 };
                 match connect(Ipv4Addr::LOCALHOST).await {
@@ -169,12 +199,16 @@ impl Network {
         }))
     }
 
-    /// Returns the sender and receiver of one direction of a link between nodes.
+    /// Returns the sender and receiver of one direction of a link.
     fn pair(&self, link: &LinkId, direction: Direction) -> Result<Pair, BackendError> {
-        let Endpoint::Node(from) = &link.from else {
-            return Err(BackendError::UnknownLink(link.clone()));
+        let from = match &link.from {
+            Endpoint::Node(node) => self.index(node)?,
+            Endpoint::Clients(group) => {
+                let position = self.clients.iter().position(|host| host.group == *group);
+                (self.nodes.len() + position.ok_or_else(|| BackendError::UnknownLink(link.clone()))?) as HostIndex
+            }
         };
-        let (from, to) = (self.index(from)?, self.index(&link.to)?);
+        let to = self.index(&link.to)?;
         Ok(if direction == Direction::Forward {
             (from, to)
         } else {
@@ -182,10 +216,79 @@ impl Network {
         })
     }
 
+    /// Returns the link over which one host dials another, unless that is a group of clients.
+    fn link(&self, (from, to): Pair) -> Option<LinkId> {
+        let (from, to) = (usize::from(from), self.nodes.get(usize::from(to))?);
+        Some(match self.nodes.get(from) {
+            Some(node) => LinkId::between(node, to),
+            None => LinkId::clients(&self.clients[from - self.nodes.len()].group, to),
+        })
+    }
+
     pub(crate) fn open_link(&self, link: LinkId) -> Result<(), BackendError> {
         self.pair(&link, Direction::Forward)?;
         lock(&self.state).links.entry(link).or_default();
         Ok(())
+    }
+
+    /// Opens a link from a group of clients to a node's `listen` address. Returns a dialer that connects over it.
+    pub(crate) fn open_client_link(&self, id: &LinkId, listen: SocketAddr) -> Result<Dialer, BackendError> {
+        let ((from, node), mut state) = (self.pair(id, Direction::Forward)?, lock(&self.state));
+        let group = usize::from(from).checked_sub(self.nodes.len());
+        let host = &self.clients[group.ok_or_else(|| BackendError::UnknownLink(id.clone()))?];
+        if state.links.contains_key(id) {
+            return Err(BackendError::Limit(format!("link `{id}` is already open")));
+        }
+        let link = ClientLink::open(Arc::clone(host), node, listen, &state.netlink);
+        let link = Arc::new(link.map_err(BackendError::os(&format!("route link `{id}`")))?);
+        state.links.insert(id.clone(), Default::default());
+        state.client_links.insert(id.clone(), Arc::clone(&link));
+        Ok(Dialer::new(move |_| {
+            let link = Arc::clone(&link);
+            Box::pin(async move { link.connect().await })
+        }))
+    }
+
+    fn client_link(&self, id: &LinkId) -> Result<Arc<ClientLink>, BackendError> {
+        let link = lock(&self.state).client_links.get(id).cloned();
+        link.ok_or_else(|| BackendError::UnknownLink(id.clone()))
+    }
+
+    /// Resets every connection of a client link at both ends, and returns their number.
+    pub(crate) async fn reset(&self, id: &LinkId) -> Result<usize, BackendError> {
+        let (link, pair) = (self.client_link(id)?, self.pair(id, Direction::Forward)?);
+        let reset = tokio::task::spawn_blocking(move || link.reset()).await;
+        let count = reset.map_err(|_| BackendError::Closed)?;
+        let count = count.map_err(BackendError::os(&format!("reset the connections of `{id}`")))?;
+        self.switch.count(pair, Effect::Reset, Count::connections(count as u64));
+        Ok(count)
+    }
+
+    /// Opens `times` concurrent connections over a client link, to a listener of the harness inside the node. Returns
+    /// how many were admitted.
+    pub(crate) async fn probe_connections(&self, id: &LinkId, times: u32) -> Result<u32, BackendError> {
+        let (link, (_, node)) = (self.client_link(id)?, self.pair(id, Direction::Forward)?);
+        let address = SocketAddr::from((ip(node), PROBE_PORT));
+        let connect = |_| async {
+            let socket = link.host.socket().await?;
+            // A reset frees the connection's slot at once.
+            socket.set_linger(Some(Duration::ZERO))?;
+            let connecting = TcpSocket::from_std_stream(socket.into()).connect(address);
+            let connected = tokio::time::timeout(PROBE_CONNECT_TIMEOUT, connecting).await;
+            io::Result::Ok(connected.ok().and_then(Result::ok))
+        };
+        let admitted = async {
+            let _port = self.probe_port.lock().await;
+            let listener = self.holder.socket(node, SocketKind::Tcp).await?;
+            listener.set_reuse_address(true)?;
+            listener.bind(&address.into())?;
+            listener.listen(i32::MAX)?;
+            let streams = try_join_all((0..times).map(connect)).await?;
+            io::Result::Ok(streams.iter().flatten().count() as u32)
+        };
+        admitted
+            .await
+            .map_err(BackendError::os(&format!("probe the connection limit of `{id}`")))
     }
 
     pub(crate) fn has_link(&self, link: &LinkId) -> bool {
@@ -201,25 +304,29 @@ impl Network {
         let mut state = lock(&self.state);
         let mut pairs = BTreeSet::new();
         for (link, direction, rule) in rules {
-            pairs.insert(self.pair(link, *direction)?);
+            let (from, to) = self.pair(link, *direction)?;
+            pairs.extend([(from, to), (to, from)]);
             let halves = state.links.get_mut(link);
             halves.ok_or_else(|| BackendError::UnknownLink(link.clone()))?[*direction as usize] = *rule;
         }
         let rule_of = |(from, to): Pair| {
-            let [from, to] = [from, to].map(|node| &self.nodes[usize::from(node)]);
-            let halves = [(LinkId::between(from, to), 0), (LinkId::between(to, from), 1)];
+            let halves = [(self.link((from, to)), 0), (self.link((to, from)), 1)];
             let mut rules = halves
                 .iter()
-                .filter_map(|(link, half)| Some(state.links.get(link)?[*half]));
+                .filter_map(|(link, half)| Some(state.links.get(link.as_ref()?)?[*half]));
             rules.find(|rule| !rule.is_clear()).unwrap_or_default()
         };
         let rules: Vec<_> = pairs.into_iter().map(|pair| (pair, rule_of(pair))).collect();
         self.switch.set_rules(&rules);
         for ((from, to), rule) in rules {
-            let next_hop = if rule.is_clear() { mac(to) } else { diverted_mac(to) };
+            // To count connections, the switch must see both ends close them.
+            let is_direct = rule.is_clear() && rule_of((to, from)).connections_max.is_none();
+            let next_hop = if is_direct { mac(to) } else { diverted_mac(to) };
             let routed = state.netlink[usize::from(from)].set_neighbour(ETH0, ip(to), next_hop);
-            routed.map_err(BackendError::os("reroute the packets between two nodes"))?;
+            routed.map_err(BackendError::os("reroute the packets between two hosts"))?;
         }
+        // Only now, so that the replies do not flood the switch.
+        self.switch.retransmit();
         Ok(())
     }
 
@@ -240,7 +347,7 @@ impl Network {
         let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
         let both_ways = pairs.iter().flat_map(|&(from, to)| [(from, to), (to, from)]).collect();
         let probed = self.probe_pairs(&both_ways, timeout).await;
-        let probed = probed.map_err(BackendError::os("probe the links between nodes"))?;
+        let probed = probed.map_err(BackendError::os("probe the links"))?;
         let result = |(from, to)| ProbeResult {
             forward: probed[&(from, to)],
             backward: probed[&(to, from)],
@@ -252,9 +359,9 @@ impl Network {
     async fn probe_pairs(&self, pairs: &BTreeSet<Pair>, timeout: Duration) -> io::Result<BTreeMap<Pair, HalfProbe>> {
         let (arrived, mut arrivals) = mpsc::channel::<(Pair, Nanos)>(pairs.len().max(1));
         let (mut sockets, mut receivers, clock) = (BTreeMap::new(), JoinSet::new(), self.clock);
-        let nodes: BTreeSet<NodeIndex> = pairs.iter().flat_map(|(from, to)| [*from, *to]).collect();
+        let nodes: BTreeSet<HostIndex> = pairs.iter().flat_map(|(from, to)| [*from, *to]).collect();
         for node in nodes {
-            let socket = open(&self.holder, node, SocketKind::Udp).await?;
+            let socket = self.holder.socket(node, SocketKind::Udp).await?;
             socket.bind(&SocketAddr::from((ip(node), 0)).into())?;
             let socket = Arc::new(UdpSocket::from_std(socket.into())?);
             sockets.insert(node, Arc::clone(&socket));
@@ -284,9 +391,4 @@ impl Network {
         }
         Ok(probed)
     }
-}
-
-async fn open(holder: &Arc<Holder>, node: NodeIndex, kind: SocketKind) -> io::Result<Socket> {
-    let holder = Arc::clone(holder);
-    tokio::task::spawn_blocking(move || holder.socket(node, kind)).await?
 }

@@ -7,20 +7,21 @@ use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
 use super::{
-    addresses::NodeIndex,
+    addresses::HostIndex,
+    connections::{Admitted, Dropped},
     frame::{DNS_PORT, Destination, Frame, Origin},
 };
 use crate::{Count, Effect, LinkRule, Traffic};
 
-/// Bytes that may wait per ordered pair of nodes. Further frames are dropped.
+/// Bytes that may wait per ordered pair of hosts. Further frames are dropped.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// Longest backlog under a bandwidth limit. Further frames are dropped, as by a router with a full buffer.
 const BACKLOG_MAX: Duration = Duration::from_millis(500);
 
 /// A sender and a receiver.
-pub(super) type Pair = (NodeIndex, NodeIndex);
+pub(super) type Pair = (HostIndex, HostIndex);
 
-/// The state of the path from one node to another.
+/// The state of the path from one host to another.
 struct Path {
     rule: LinkRule,
     rng: ChaCha8Rng,
@@ -32,9 +33,18 @@ struct Path {
     busy_until: Nanos,
     /// The highest arrival number that has been sent.
     newest_sent: u64,
+    /// Empty between nodes.
+    dropped: Dropped,
 }
 
 impl Path {
+    fn rule_at(&self, now: Nanos) -> LinkRule {
+        match self.rule.expires {
+            Some(expires) if expires <= now => LinkRule::default(),
+            _ => self.rule,
+        }
+    }
+
     fn chance(&mut self, percent: u32) -> bool {
         percent > 0 && self.rng.random_range(0..100_u32) < percent
     }
@@ -49,17 +59,20 @@ struct Queued {
 
 /// The rules and queued frames of all paths.
 pub(super) struct Shaper {
+    nodes: u8,
     paths: BTreeMap<Pair, Path>,
+    /// By [`unordered`] pair.
+    admitted: BTreeMap<Pair, Admitted>,
     /// By departure time and arrival number.
     queue: BTreeMap<(Nanos, u64), Queued>,
     arrivals: u64,
     /// The last outside service that each node tried to reach.
-    refused: BTreeMap<NodeIndex, SocketAddrV4>,
+    refused: BTreeMap<HostIndex, SocketAddrV4>,
 }
 
 impl Shaper {
-    pub(super) fn new(nodes: u8, streams: RngStreams) -> Self {
-        let pairs = (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
+    pub(super) fn new(nodes: u8, hosts: u8, streams: RngStreams) -> Self {
+        let pairs = (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to)));
         let path = |(from, to): Pair| Path {
             rule: LinkRule::default(),
             rng: streams.stream(&format!("packets:{from}:{to}")),
@@ -68,9 +81,12 @@ impl Shaper {
             last_due: Nanos(0),
             busy_until: Nanos(0),
             newest_sent: 0,
+            dropped: Dropped::default(),
         };
         let pairs = pairs.filter(|(from, to)| from != to);
         Self {
+            nodes,
+            admitted: BTreeMap::new(),
             paths: pairs.map(|pair| (pair, path(pair))).collect(),
             queue: BTreeMap::new(),
             arrivals: 0,
@@ -80,6 +96,9 @@ impl Shaper {
 
     /// Replaces the rule of a path. If that clears it, its queued frames are due now, ahead of any new ones.
     pub(super) fn set_rule(&mut self, pair: Pair, rule: LinkRule, now: Nanos) {
+        if self.connections_max(pair, now).is_none() {
+            self.admitted.remove(&unordered(pair));
+        }
         let Some(path) = self.paths.get_mut(&pair) else { return };
         path.rule = rule;
         if rule.is_clear() {
@@ -90,11 +109,32 @@ impl Shaper {
         }
     }
 
+    /// Returns the connection limit between two hosts, which either direction may set.
+    fn connections_max(&self, (from, to): Pair, now: Nanos) -> Option<u32> {
+        let limit = |pair| self.paths.get(&pair)?.rule_at(now).connections_max;
+        [(from, to), (to, from)].into_iter().filter_map(limit).min()
+    }
+
+    /// Receives the [`Dropped`] frames of the paths that are no longer cut. Returns replies.
+    pub(super) fn retransmit(&mut self, now: Nanos) -> Vec<Vec<u8>> {
+        let open = self.paths.values_mut().filter(|path| !path.rule.cut);
+        let dropped = Vec::from_iter(open.flat_map(|path| path.dropped.take(now)));
+        let frames = dropped.iter().filter_map(|bytes| Frame::parse(bytes));
+        frames.flat_map(|frame| self.receive(&frame, now)).collect()
+    }
+
+    /// Counts traffic that a fault affected outside the switch.
+    pub(super) fn count(&mut self, pair: Pair, effect: Effect, count: Count) {
+        if let Some(path) = self.paths.get_mut(&pair) {
+            path.traffic.add(effect, count);
+        }
+    }
+
     pub(super) fn traffic(&self, pair: Pair) -> Option<&Traffic> {
         Some(&self.paths.get(&pair)?.traffic)
     }
 
-    pub(super) fn take_refused(&mut self, node: NodeIndex) -> Option<SocketAddrV4> {
+    pub(super) fn take_refused(&mut self, node: HostIndex) -> Option<SocketAddrV4> {
         self.refused.remove(&node)
     }
 
@@ -109,36 +149,41 @@ impl Shaper {
                 }
                 frame.rejection().into_iter().collect()
             }
-            Destination::Node(to) => self.forward(frame, to, now),
-            Destination::All => {
-                let peers = self.paths.range((frame.from, 0)..=(frame.from, NodeIndex::MAX));
-                let peers: Vec<NodeIndex> = peers.map(|((_, to), _)| *to).collect();
-                peers.into_iter().flat_map(|to| self.forward(frame, to, now)).collect()
-            }
+            Destination::Host(to) => self.forward(frame, to, now),
+            // A broadcast is not client traffic.
+            Destination::All => (0..self.nodes).flat_map(|to| self.forward(frame, to, now)).collect(),
         }
     }
 
-    fn forward(&mut self, frame: &Frame<'_>, to: NodeIndex, now: Nanos) -> Vec<Vec<u8>> {
+    fn forward(&mut self, frame: &Frame<'_>, to: HostIndex, now: Nanos) -> Vec<Vec<u8>> {
         let pair = (frame.from, to);
+        let limited = frame.tcp().zip(self.connections_max(pair, now));
         let Some(path) = self.paths.get_mut(&pair) else {
             return Vec::new();
         };
-        let rule = match (path.rule, frame.origin()) {
-            (rule, _) if rule.expires.is_some_and(|expires| expires <= now) => LinkRule::default(),
-            (rule, Origin::Probe) => rule.seen_by_packet_probes(),
-            (rule, _) => rule,
+        let (rule, count) = match frame.origin() {
+            Origin::Target => (path.rule_at(now), Count::packet(frame.len())),
+            Origin::Probe => (path.rule_at(now).seen_by_packet_probes(), Count::default()),
+            Origin::Kernel => (path.rule_at(now), Count::default()),
         };
-        let count = match frame.origin() {
-            Origin::Target => Count::packet(frame.len()),
-            Origin::Probe | Origin::Icmp => Count::default(),
-        };
+        let over_limit = limited.is_some_and(|(tcp, max)| {
+            let admitted = self.admitted.entry(unordered(pair)).or_default();
+            !admitted.admits(pair, tcp, if rule.cut { 0 } else { max })
+        });
         if rule.cut {
             path.traffic.add(Effect::Blocked, count);
+            if frame.origin() == Origin::Target && frame.from.max(to) >= self.nodes {
+                path.dropped.keep(frame, now);
+            }
             return rule.reject.then(|| frame.rejection()).flatten().into_iter().collect();
         }
-        if let Some(resets) = rule.reset.then(|| frame.resets(to)).flatten() {
+        let resets = (rule.reset || over_limit).then(|| frame.resets(to)).flatten();
+        if over_limit || resets.is_some() {
             path.traffic.add(Effect::Reset, count);
-            return resets.into();
+            if let Some((admitted, tcp)) = self.admitted.get_mut(&unordered(pair)).zip(frame.tcp()) {
+                admitted.remove(pair, tcp);
+            }
+            return resets.map_or_else(|| Vec::from_iter(frame.rejection()), Vec::from);
         }
         if path.chance(rule.loss_percent) {
             path.traffic.add(Effect::Lost, count);
@@ -207,6 +252,10 @@ impl Shaper {
     }
 }
 
+fn unordered((from, to): Pair) -> Pair {
+    (from.min(to), from.max(to))
+}
+
 #[cfg(test)]
 mod tests {
     use etherparse::PacketBuilder;
@@ -229,7 +278,7 @@ mod tests {
 
     /// Sends 1,000 numbered packets of 100 bytes, one per millisecond. Returns each departure's number and latency.
     fn run(rule: LinkRule, prefix: &[u8]) -> (Vec<(u16, Duration)>, Traffic) {
-        let mut shaper = Shaper::new(2, RngStreams::new(1));
+        let mut shaper = Shaper::new(2, 2, RngStreams::new(1));
         shaper.set_rule((0, 1), rule, Nanos(0));
         for number in 0..1000_u16 {
             let payload = [prefix, &vec![0; 70 - prefix.len()], &number.to_be_bytes()].concat();
@@ -304,8 +353,21 @@ mod tests {
     }
 
     #[test]
+    fn broadcast_is_not_client_traffic() {
+        let mut shaper = Shaper::new(2, 3, RngStreams::new(1));
+        let mut bytes = datagram(b"x");
+        bytes[10..16].fill(0xff);
+        let blocked = [1, 2].map(|to| {
+            shaper.set_rule((0, to), LinkRule::CUT, Nanos(0));
+            shaper.receive(&Frame::parse(&bytes).unwrap(), Nanos(0));
+            shaper.traffic((0, to)).unwrap().count(Effect::Blocked).packets
+        });
+        assert_eq!(blocked, [1, 0]);
+    }
+
+    #[test]
     fn heal_releases_queued_packets() {
-        let mut shaper = Shaper::new(2, RngStreams::new(1));
+        let mut shaper = Shaper::new(2, 2, RngStreams::new(1));
         shaper.set_rule((0, 1), rule(|it| it.delay = 1000 * MS), Nanos(0));
         shaper.receive(&Frame::parse(&datagram(b"x")).unwrap(), Nanos(0));
         assert!(shaper.pop_due(Nanos(5)).is_none());

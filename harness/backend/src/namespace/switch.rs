@@ -12,12 +12,12 @@ use nix::poll::{PollFd, PollFlags, ppoll};
 use socket2::Socket;
 
 use super::{
-    addresses::NodeIndex,
+    addresses::HostIndex,
     frame::{self, Frame},
     shaper::{Pair, Shaper},
     wiring::take_overflows,
 };
-use crate::{Bypass, LinkRule, Traffic};
+use crate::{Bypass, Count, Effect, LinkRule, Traffic};
 
 /// Frames handled per turn, so that a flood cannot keep rules from changing.
 const BATCH: usize = 64;
@@ -61,7 +61,20 @@ impl Switch {
         for (pair, rule) in rules {
             shaper.set_rule(*pair, *rule, self.shared.clock.now());
         }
-        self.shared.send_due(&mut shaper);
+        self.flush(&mut shaper);
+    }
+
+    /// Delivers what healed cuts dropped last on each client connection.
+    pub(super) fn retransmit(&self) {
+        let mut shaper = lock(&self.shared.shaper);
+        for reply in shaper.retransmit(self.shared.clock.now()) {
+            self.shared.send(&reply);
+        }
+        self.flush(&mut shaper);
+    }
+
+    fn flush(&self, shaper: &mut Shaper) {
+        self.shared.send_due(shaper);
         // If the buffer is full, the thread is about to wake anyway.
         let _ = (&self.waker).write(&[0]);
     }
@@ -70,7 +83,7 @@ impl Switch {
     pub(super) fn overflow(&self) -> Option<Bypass> {
         let mut last = lock(&self.overflow);
         if let lost @ 1.. = take_overflows(&self.shared.socket) {
-            let text = format!("the harness lost {lost} packets between nodes; raise the sysctl net.core.rmem_max");
+            let text = format!("the harness lost {lost} packets; raise the sysctl net.core.rmem_max");
             let seen = self.shared.clock.now();
             *last = Some(Bypass { seen, text });
         }
@@ -78,8 +91,12 @@ impl Switch {
     }
 
     /// Returns the last outside service that `node` tried to reach since the previous call.
-    pub(super) fn take_refused(&self, node: NodeIndex) -> Option<SocketAddrV4> {
+    pub(super) fn take_refused(&self, node: HostIndex) -> Option<SocketAddrV4> {
         lock(&self.shared.shaper).take_refused(node)
+    }
+
+    pub(super) fn count(&self, pair: Pair, effect: Effect, count: Count) {
+        lock(&self.shared.shaper).count(pair, effect, count);
     }
 
     pub(super) fn traffic(&self, pair: Pair) -> Traffic {

@@ -1,13 +1,15 @@
-//! Creates the bridge, the nodes' interfaces and their routes. Runs in the holder.
+//! Creates the bridge, the hosts' interfaces and their routes. Runs in the holder.
 //!
 //! Many programs listen on, advertise or trust only 127.0.0.1. They still reach each other, because routing rules send
 //! loopback packets for another node's reserved ports to that node. Replies find their way back because each node has
-//! its own ephemeral ports. No address is translated, and faults act on these packets like on any others.
+//! its own ephemeral ports. No address is translated, and faults act on these packets like on any others. Clients
+//! reach nodes in the same way.
 
 use std::{
     fs::{self, File},
     io,
     net::{IpAddr, Ipv4Addr},
+    ops::RangeInclusive,
     os::fd::AsRawFd as _,
 };
 
@@ -18,12 +20,12 @@ use nix::{
 use socket2::{Domain, SockAddr, SockAddrStorage, Socket, Type};
 
 use super::{
-    addresses::{self, GATEWAY, NodeIndex, OUTSIDE, diverted_mac, ip, mac},
+    addresses::{self, GATEWAY, HostIndex, OUTSIDE, SWITCH_TABLE, diverted_mac, ip, mac},
     netlink::{Device, Netlink},
 };
 use crate::{IsolationSpec, helper::Context as _};
 
-/// Index of a node's interface.
+/// Index of a host's interface.
 pub(super) const ETH0: u32 = 100;
 const LOOPBACK: u32 = 1;
 /// Index of the switch's interface, beside the bridge.
@@ -44,7 +46,7 @@ fn device(index: u32, name: impl Into<String>) -> Device {
 }
 
 /// Builds the network. The caller must be in the new, empty namespace that will hold the bridge. Returns the switch's
-/// packet socket and each node's network namespace.
+/// packet socket and each host's network namespace.
 pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
     disable_ipv6();
     let (hub, hub_namespace) = (Netlink::open()?, File::open("/proc/self/ns/net")?);
@@ -60,16 +62,16 @@ pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
     let socket = packet_socket().to("open a packet socket")?;
 
     let mut namespaces = Vec::new();
-    for node in (0..).take(spec.nodes.len()) {
+    for host in (0..).take(spec.nodes.len() + spec.clients.len()) {
         unshare(CloneFlags::CLONE_NEWNET).to("create a network namespace")?;
         let namespace = File::open("/proc/self/ns/net")?;
         disable_ipv6();
-        let port = device(110 + u32::from(node), format!("to-node{node}"));
-        let interface = (&device(ETH0, "eth0"), mac(node));
+        let port = device(110 + u32::from(host), format!("to-host{host}"));
+        let interface = (&device(ETH0, "eth0"), mac(host));
         hub.add_veth((&bridge, &port), interface, Some(namespace.as_raw_fd()))?;
         hub.set_mtu(port.index, LOOPBACK_MTU)?;
-        hub.bind_port(port.index, mac(node)).to("configure a bridge port")?;
-        configure(node, spec).to("configure a node's addresses and routes")?;
+        hub.bind_port(port.index, mac(host)).to("configure a bridge port")?;
+        configure(host, spec).to("configure a host's addresses and routes")?;
         namespaces.push(namespace);
     }
     // A namespace lives only while something refers to it.
@@ -78,14 +80,15 @@ pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
     Ok((socket, namespaces))
 }
 
-/// Configures the current network namespace for `node`.
-fn configure(node: NodeIndex, spec: &IsolationSpec) -> io::Result<()> {
-    let (netlink, nodes) = (Netlink::open()?, spec.nodes.len() as u8);
+/// Configures the current network namespace for `host`.
+fn configure(host: HostIndex, spec: &IsolationSpec) -> io::Result<()> {
+    let (netlink, nodes, groups) = (Netlink::open()?, spec.nodes.len() as u8, spec.clients.len() as u8);
+    let loopback = Ipv4Addr::LOCALHOST;
     netlink.set_up(LOOPBACK)?;
     netlink.set_up(ETH0)?;
-    netlink.add_address(ETH0, ip(node), true)?;
+    netlink.add_address(ETH0, ip(host), true)?;
     netlink.set_neighbour(ETH0, GATEWAY, diverted_mac(OUTSIDE))?;
-    netlink.add_route(libc::RT_TABLE_MAIN, (Ipv4Addr::UNSPECIFIED, 0), GATEWAY, ip(node))?;
+    netlink.add_route(libc::RT_TABLE_MAIN, (Ipv4Addr::UNSPECIFIED, 0), GATEWAY, ip(host))?;
     for service in &spec.egress {
         if let IpAddr::V4(ip) = service.address.ip()
             && !ip.is_loopback()
@@ -94,26 +97,27 @@ fn configure(node: NodeIndex, spec: &IsolationSpec) -> io::Result<()> {
         }
     }
     sysctl("ip_unprivileged_port_start", "0")?;
-    let peers = (0..nodes).filter(|peer| *peer != node);
-    for peer in peers.clone() {
-        netlink.set_neighbour(ETH0, ip(peer), mac(peer))?;
-    }
-    if !spec.shared_loopback {
-        return Ok(());
-    }
-    let ephemeral = addresses::ephemeral_ports(node, nodes);
-    let range = format!("{} {}", ephemeral.start(), ephemeral.end());
-    sysctl("ip_local_port_range", &range)?;
     for (name, value) in [("route_localnet", "1"), ("accept_local", "1"), ("rp_filter", "0")] {
         sysctl(&format!("conf/all/{name}"), value)?;
         sysctl(&format!("conf/eth0/{name}"), value)?;
     }
-    netlink.set_mtu(ETH0, LOOPBACK_MTU)?;
-    for peer in peers {
-        let loopback = Ipv4Addr::LOCALHOST;
+    let set_ports = |it: RangeInclusive<u16>| sysctl("ip_local_port_range", &format!("{} {}", it.start(), it.end()));
+    if let Some(group) = host.checked_sub(nodes) {
+        set_ports(addresses::client_ports(group, groups))?;
+        // Otherwise a client that connects for each request runs out of ports.
+        sysctl("tcp_tw_reuse", "1")?;
+        netlink.add_route(SWITCH_TABLE, (loopback, 32), GATEWAY, loopback)?;
+    } else if spec.shared_loopback {
+        set_ports(addresses::ephemeral_ports(host, nodes))?;
+    }
+    if spec.shared_loopback {
+        netlink.set_mtu(ETH0, LOOPBACK_MTU)?;
+    }
+    for peer in (0..nodes + groups).filter(|peer| *peer != host) {
+        netlink.set_neighbour(ETH0, ip(peer), mac(peer))?;
         netlink.add_route(addresses::table(peer), (loopback, 32), ip(peer), loopback)?;
         // Keeps TCP segments to the peer's own address small too.
-        netlink.add_route(libc::RT_TABLE_MAIN, (ip(peer), 32), ip(peer), ip(node))?;
+        netlink.add_route(libc::RT_TABLE_MAIN, (ip(peer), 32), ip(peer), ip(host))?;
     }
     netlink.demote_local_table()
 }

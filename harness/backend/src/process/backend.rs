@@ -52,7 +52,7 @@ const EVENTS: usize = 1024;
 pub struct ProcessBackend {
     pub(super) config: BackendConfig,
     pub(super) net: LinkNet,
-    /// Set if nodes have their own namespaces. It then carries the links between them.
+    /// Set if nodes have their own namespaces. It then carries all links.
     network: Mutex<Option<Arc<namespace::Network>>>,
     /// Whether the nodes are external programs.
     external: AtomicBool,
@@ -403,7 +403,9 @@ impl Network for ProcessBackend {
         if self.namespaces().is_none() {
             return Ok(address);
         }
-        self.net.open_shared_proxy(node, LOOPBACK, address, None).await
+        self.net
+            .open_relay(node, LOOPBACK, (address, self.net.dialer(node)))
+            .await
     }
 
     async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
@@ -419,8 +421,12 @@ impl Network for ProcessBackend {
     }
 
     async fn open_link(&self, link: LinkId, upstream: SocketAddr) -> Result<SocketAddr, BackendError> {
-        if let Some(network) = self.namespaces().filter(|_| link.plane == Plane::Peer) {
-            return network.open_link(link).map(|()| upstream);
+        if let Some(network) = self.namespaces() {
+            if link.plane == Plane::Peer {
+                return network.open_link(link).map(|()| upstream);
+            }
+            let dialer = network.open_client_link(&link, upstream)?;
+            return self.net.open_relay(&link.to, LOOPBACK, (upstream, dialer)).await;
         }
         let address = self.net.open(link.clone(), LOOPBACK, upstream).await?;
         if link.plane == Plane::Client && self.external.load(Ordering::Acquire) {
@@ -480,6 +486,20 @@ impl MixedLinks for ProcessBackend {
     ) -> Result<Vec<ProbeResult>, BackendError> {
         let network = self.namespaces().ok_or(BackendError::Closed)?;
         network.probe(links, timeout).await
+    }
+
+    async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
+        match self.namespaces() {
+            Some(network) => network.reset(link).await,
+            None => self.net.reset(link).await,
+        }
+    }
+
+    async fn count_admitted(&self, link: &LinkId, times: u32) -> Result<u32, BackendError> {
+        match self.namespaces() {
+            Some(network) => network.probe_connections(link, times).await,
+            None => self.net.probe_connections(link, times).await,
+        }
     }
 }
 

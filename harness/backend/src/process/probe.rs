@@ -24,6 +24,7 @@ pub fn namespaces_unavailable() -> Option<&'static str> {
 fn try_namespaces() -> io::Result<()> {
     let (holder, _switch) = Holder::start(&IsolationSpec {
         nodes: vec!["n1".to_owned(), "n2".to_owned()],
+        clients: vec!["all".to_owned()],
         shared_loopback: true,
         egress: Vec::new(),
     })?;

@@ -40,10 +40,11 @@ struct Pair {
     closed: String,
 }
 
-async fn prepare(mode: Mode, egress: Vec<Egress>) -> (Rig, [NodeSpec; 2]) {
+pub(super) async fn prepare(mode: Mode, egress: Vec<Egress>) -> (Rig, [NodeSpec; 2]) {
     let rig = Rig::on("process").await;
     let isolation = IsolationSpec {
         nodes: vec!["n1".to_owned(), "n2".to_owned()],
+        clients: vec!["a".to_owned(), "b".to_owned()],
         shared_loopback: mode == Mode::Loopback,
         egress,
     };

@@ -4,6 +4,7 @@
 mod agent;
 mod attached;
 mod cli;
+mod client_hosts;
 mod closures;
 mod clusters;
 #[path = "../common/mod.rs"]
@@ -40,6 +41,7 @@ mod user_data;
 
 use std::process::ExitCode;
 
+use client_hosts::Listen;
 use isolation::Mode;
 use nix::sys::signal::Signal;
 use runner::{Need::*, Test};
@@ -201,6 +203,15 @@ fn tests() -> Vec<Test> {
     for mode in [Mode::OwnAddress, Mode::Loopback] {
         add!([Namespaces], isolation(mode): rules_act_on_tcp_and_udp_packets, sockets_behave_as_without_the_harness);
     }
+    for listen in [Listen::AssignedPort, Listen::FixedLoopback, Listen::FixedOwnAddress] {
+        add!([Namespaces], client_hosts(listen):
+            clients_reach_their_node_without_a_hop,
+            rules_affect_one_group_node_and_direction,
+            connection_limit_acts_on_packets);
+    }
+    add!([Namespaces], client_hosts: connections_resume_at_the_heal);
+    add!([Namespaces, Processor], client_hosts(Mode::Loopback): many_connections_stay_open);
+    add!([Processor], client_hosts(Mode::Proxy): many_connections_stay_open);
     add!([], isolation(Mode::Proxy): sockets_behave_as_without_the_harness);
     for (mode, needs) in [(Mode::Loopback, &[Namespaces][..]), (Mode::Proxy, &[])] {
         add!(*needs, isolation(mode): faults_hit_daemonised_descendants, server_exit_ends_node_despite_helper);

@@ -35,6 +35,7 @@ pub(super) fn run(role: &str) -> ExitCode {
             relay(clients, nodes);
         }
         ["agent", control, peer] => crate::agent::run(control, peer),
+        ["keeper", address, _] => crate::client_hosts::keep_connections(address),
         ["observe", behaviour, peer] => print_line(&crate::agent::observe(behaviour, peer)),
         ["gossip", client, own, index, peers] => crate::missed_faults::serve(client, own, index, peers),
         ["keeps", dir] => crate::disk::write_files(dir.as_ref()),

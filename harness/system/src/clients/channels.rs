@@ -3,9 +3,10 @@
 use std::{error::Error, io, sync::OnceLock, time::Duration};
 
 use firedrill_workload::{client::CallFailure, trace_context};
+use hyper_util::rt::TokioIo;
 use tonic::{
     ConnectError, Request, Status,
-    transport::{Channel, Endpoint},
+    transport::{Channel, Endpoint, Uri},
 };
 
 use super::{ClientNode, connect_error::not_connected};
@@ -31,8 +32,15 @@ impl Channels {
         }
         let endpoint = Endpoint::from_shared(format!("http://{}", node.address))
             .map_err(|_| CallFailure::refused("invalid address"))?;
-        let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).tcp_nodelay(true);
-        Ok(cell.get_or_init(|| endpoint.connect_lazy()).clone())
+        let address = node.address;
+        let connector = tower::service_fn(move |_: Uri| async move {
+            let stream = tokio::time::timeout(CONNECT_TIMEOUT, firedrill_backend::dial(address)).await??;
+            stream.set_nodelay(true)?;
+            io::Result::Ok(TokioIo::new(stream))
+        });
+        Ok(cell
+            .get_or_init(|| endpoint.connect_with_connector_lazy(connector))
+            .clone())
     }
 }
 

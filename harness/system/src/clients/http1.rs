@@ -15,10 +15,7 @@ use hyper::{
     header,
 };
 use hyper_util::rt::TokioIo;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
     ClientOptions, Tls,
@@ -135,7 +132,7 @@ impl Http1 {
 }
 
 async fn dial(address: SocketAddr, tls: Option<&Tls>) -> Result<Sender, CallFailure> {
-    let stream = TcpStream::connect(address)
+    let stream = firedrill_backend::dial(address)
         .await
         .map_err(|error| not_connected(&error))?;
     // A socket error here shows up on the first write.

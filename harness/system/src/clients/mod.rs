@@ -38,7 +38,7 @@ pub use tls::Tls;
 pub struct ClientNode {
     /// Its name.
     pub name: String,
-    /// The link address that clients connect to.
+    /// The link address that clients connect to, with [`firedrill_backend::dial`].
     pub address: SocketAddr,
     /// The address that its peers use to reach and identify it, if known.
     pub peer_address: Option<SocketAddr>,

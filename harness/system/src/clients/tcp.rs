@@ -10,10 +10,7 @@ use firedrill_workload::{
     Balancer, Route,
     client::{AttemptResult, CallFailure, OpClient},
 };
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{ClientNode, ClientOptions, balancer, connect_error::not_connected};
 
@@ -36,7 +33,7 @@ impl Tcp {
     }
 
     async fn exchange(&self, node: &ClientNode) -> Result<(), CallFailure> {
-        let connected = TcpStream::connect(node.address).await;
+        let connected = firedrill_backend::dial(node.address).await;
         let mut stream = connected.map_err(|error| not_connected(&error))?;
         let lost = |_| CallFailure::unknown("connection lost");
         if !self.send.is_empty() {

@@ -28,7 +28,7 @@ pub(super) const CLIENT: &str = "client";
 /// The subdirectory of a node's directory that holds the durable contents of its emulated disk.
 const DURABLE: &str = "durable";
 /// The name of the single client group.
-const ALL_CLIENTS: &str = "all";
+pub(super) const ALL_CLIENTS: &str = "all";
 
 /// The ports, links and node specs of a laid-out system.
 #[derive(Default)]

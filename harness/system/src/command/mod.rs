@@ -217,7 +217,7 @@ impl System for Command {
         }
         let nodes = self.topology.nodes.iter().map(|node| node.name.clone()).collect();
         let isolation = match backend.name() {
-            "process" => network::isolation(&self.spec, nodes).await?,
+            "process" => network::isolation(&self.spec, nodes, vec![layout::ALL_CLIENTS.to_owned()]).await?,
             _ => None,
         };
         let prepared = backend.network()?.prepare_network(isolation.as_ref()).await;

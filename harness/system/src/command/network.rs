@@ -48,8 +48,12 @@ pub fn needs_namespaces(spec: &CommandSpec) -> Option<&'static str> {
     (!spec.listens.is_empty()).then_some("`listens`")
 }
 
-/// Returns the namespaces to create for `nodes`, or `None` if they use proxies.
-pub(super) async fn isolation(spec: &CommandSpec, nodes: Vec<String>) -> Result<Option<IsolationSpec>, SystemError> {
+/// Returns the namespaces to create for `nodes` and the groups of `clients`, or `None` if they use proxies.
+pub(super) async fn isolation(
+    spec: &CommandSpec,
+    nodes: Vec<String>,
+    clients: Vec<String>,
+) -> Result<Option<IsolationSpec>, SystemError> {
     if why_not_isolated(spec).is_some() {
         return Ok(None);
     }
@@ -75,6 +79,7 @@ pub(super) async fn isolation(spec: &CommandSpec, nodes: Vec<String>) -> Result<
     }
     Ok(Some(IsolationSpec {
         nodes,
+        clients,
         shared_loopback: spec.ports.iter().any(|port| !spec.listens.contains_key(port)),
         egress,
     }))

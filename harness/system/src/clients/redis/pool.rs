@@ -38,7 +38,7 @@ impl Pool {
         args: &[&[u8]],
     ) -> Result<Value, CallFailure> {
         let dial = || async {
-            let stream = TcpStream::connect(address).await;
+            let stream = firedrill_backend::dial(address).await;
             let stream = stream.map_err(|error| not_connected(&error))?;
             // A socket error here shows up on the first write.
             let _ = stream.set_nodelay(true);
