@@ -16,9 +16,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) async fn client_of(rig: &Rig) -> Result<Client> {
     let mut addresses = BTreeMap::new();
     for (id, node) in (1..).zip(&rig.system.topology().nodes) {
-        let spec = rig.system.node_spec(&node.name)?;
-        let own = spec.listens.first().ok_or("a node has no listen address")?;
-        addresses.insert(id, own.to_string());
+        let direct = rig.system.endpoints().direct_address(&node.name);
+        addresses.insert(id, direct.ok_or("a node has no address")?.to_string());
     }
     let client = Client::new(Channels::new(addresses, ChannelOptions::default())).with_timeout(REQUEST_TIMEOUT);
     client.refresh_routes().await.map_err(|error| error.to_string())?;

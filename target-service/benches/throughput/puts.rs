@@ -34,10 +34,10 @@ impl Puts {
     /// Connects to `leader`, so that no put is forwarded.
     pub(crate) fn at(rig: &Rig, leader: &str) -> Result<Self> {
         let client = clients::find("etcd").ok_or("no etcd client is registered")?;
-        let spec = rig.system.node_spec(leader)?;
+        let direct = rig.system.endpoints().direct_address(leader);
         let node = ClientNode {
             name: leader.to_owned(),
-            address: *spec.listens.first().ok_or("a node has no listen address")?,
+            address: direct.ok_or("a node has no address")?,
             peer_address: None,
             tls: None,
         };

@@ -52,7 +52,7 @@ use crate::{
     driver::Driver,
 };
 
-pub use network::{ambiguous_port, needs_namespaces, why_not_isolated};
+pub use network::{ambiguous_port, loopback_isolation, needs_namespaces, why_not_isolated};
 pub use program::{missing, missing_driver, missing_for_clock_faults};
 
 /// Timeout for a node status query.

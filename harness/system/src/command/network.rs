@@ -85,6 +85,22 @@ pub(super) async fn isolation(
     }))
 }
 
+/// Returns the namespaces to create on the process backend for `nodes` that use only reserved ports, and for the groups
+/// of `clients`. Returns `None` if the host forbids namespaces.
+///
+/// # Errors
+/// Fails if an outside service that the nodes need cannot be resolved.
+pub async fn loopback_isolation(
+    nodes: Vec<String>,
+    clients: Vec<String>,
+) -> Result<Option<IsolationSpec>, SystemError> {
+    let spec = CommandSpec {
+        ports: vec![super::layout::CLIENT.to_owned()],
+        ..CommandSpec::default()
+    };
+    isolation(&spec, nodes, clients).await
+}
+
 /// Returns the addresses of `target` that nodes can use: the first IPv4 address, and `::1`.
 async fn resolve(target: &str, timeout: Duration) -> Vec<Egress> {
     let host = target.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);

@@ -79,7 +79,7 @@ pub(super) async fn lay_out(
         };
         nodes.insert(node.name.clone(), layout);
     }
-    layout::with_client_links(site, nodes, spec).await
+    layout::with_client_links(site, nodes, spec, |node| node.client_listen).await
 }
 
 fn node_spec(node: &TopologyNode, id: u64, address: SocketAddr) -> NodeSpec {

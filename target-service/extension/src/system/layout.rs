@@ -1,7 +1,7 @@
 //! Lays out the messaging service: reserves ports, opens links and writes node configuration files.
 //!
 //! Each node reaches each peer through a dedicated link, so cutting the two links between two nodes affects no other
-//! node.
+//! node. A link is a path between namespaces, or else a proxy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,9 +11,11 @@ use std::{
 
 use firedrill_backend::{Backend, BoxError, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
+use firedrill_system::loopback_isolation;
 use target_service::{
     client::{ChannelOptions, Channels},
     edge::PAGE_INJECTED_BUG,
+    grpc::set_tcp_connect,
     node::{InjectedBugs, NodeConfig, Protections},
 };
 
@@ -210,6 +212,7 @@ pub(super) async fn lay_out(
     spec: &MessagingSpec,
     topology: &Topology,
 ) -> Result<Layout, SystemError> {
+    let isolated = isolate(site, spec, topology).await?;
     let mut addresses = Vec::new();
     for node in &topology.nodes {
         addresses.push(site.reserve(&node.name).await?);
@@ -241,7 +244,14 @@ pub(super) async fn lay_out(
         nodes.insert(name.clone(), layout);
     }
     if spec.settings.gateways.is_none() {
-        return with_client_links(site, nodes, spec).await;
+        let upstream = |node: &NodeLayout| {
+            if isolated {
+                node.spec.listens[0]
+            } else {
+                node.client_listen
+            }
+        };
+        return with_client_links(site, nodes, spec, upstream).await;
     }
     let listens: BTreeMap<_, _> = nodes.values().map(|node| (node.id, node.client_listen)).collect();
     Ok(Layout {
@@ -251,16 +261,34 @@ pub(super) async fn lay_out(
     })
 }
 
-/// Completes a layout without an edge tier, by linking each client group to each node.
+/// Gives the nodes and client groups their own namespaces if possible, and returns whether it did.
+async fn isolate(site: &LayoutContext<'_>, spec: &MessagingSpec, topology: &Topology) -> Result<bool, SystemError> {
+    // An edge tier may use another system's discovery service, and latency would divert every packet to the switch.
+    let needs_proxies = spec.settings.gateways.is_some() || spec.settings.latency_between_zones.is_some();
+    if needs_proxies || site.backend.name() != "process" {
+        return Ok(false);
+    }
+    let nodes = topology.nodes.iter().map(|node| node.name.clone()).collect();
+    let Some(isolation) = loopback_isolation(nodes, Vec::from_iter(client_groups(spec))).await? else {
+        return Ok(false);
+    };
+    set_tcp_connect(|address| Box::pin(firedrill_backend::dial(address)));
+    let prepared = site.backend.network()?.prepare_network(Some(&isolation)).await;
+    prepared.map_err(|e| site.failed_to("prepare the network", e))?;
+    Ok(true)
+}
+
+/// Completes a layout without an edge tier, by linking each client group to the `upstream` address of each node.
 pub(super) async fn with_client_links(
     site: &LayoutContext<'_>,
     nodes: BTreeMap<NodeName, NodeLayout>,
     spec: &MessagingSpec,
+    upstream: impl Fn(&NodeLayout) -> SocketAddr,
 ) -> Result<Layout, SystemError> {
     let mut client_links: BTreeMap<String, BTreeMap<u64, String>> = BTreeMap::new();
     for group in client_groups(spec) {
         for (name, node) in &nodes {
-            let dial = site.link(LinkId::clients(&group, name), node.client_listen).await?;
+            let dial = site.link(LinkId::clients(&group, name), upstream(node)).await?;
             let links = client_links.entry(group.clone()).or_default();
             links.insert(node.id, dial.to_string());
         }

@@ -492,6 +492,10 @@ impl Startup for Messaging {
 }
 
 impl Endpoints for Messaging {
+    fn direct_address(&self, node: &str) -> Option<SocketAddr> {
+        Some(self.layout_state.as_ref()?.nodes.get(node)?.client_listen)
+    }
+
     /// Returns the links of the first zone's clients. There are none if clients connect through gateways.
     fn client_links(&self) -> ClientLinks {
         let first = self

@@ -8,8 +8,9 @@
 use std::{
     future::Future,
     io,
+    net::SocketAddr,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
 };
@@ -18,7 +19,16 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::codegen::{Service, http::Uri};
 
-use crate::host::{self, Connection, Host};
+use crate::host::{self, BoxFuture, Connection, Host};
+
+type TcpConnect = fn(SocketAddr) -> BoxFuture<'static, io::Result<TcpStream>>;
+
+static TCP_CONNECT: OnceLock<TcpConnect> = OnceLock::new();
+
+/// Makes this process open its TCP connections to IP addresses with `connect`. Only the first call has an effect.
+pub fn set_tcp_connect(connect: TcpConnect) {
+    TCP_CONNECT.get_or_init(|| connect);
+}
 
 /// Why a dial failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,7 +56,10 @@ async fn dial_from(host: Option<Arc<dyn Host>>, address: &str, timeout: Duration
             let address = address.parse().map_err(io::Error::other)?;
             return host.connect(address).await.map(Connection);
         }
-        let stream = TcpStream::connect(address).await?;
+        let stream = match TCP_CONNECT.get().zip(address.parse().ok()) {
+            Some((connect, address)) => connect(address).await?,
+            None => TcpStream::connect(address).await?,
+        };
         stream.set_nodelay(true)?;
         let mut first = [0_u8; 1];
         match stream.peek(&mut first).await? {

@@ -18,7 +18,7 @@ mod serve;
 mod status;
 mod trace;
 
-pub use dial::{Connector, DialError, dial};
+pub use dial::{Connector, DialError, dial, set_tcp_connect};
 pub(crate) use listen::listen;
 pub use peer_plane::serve_peers;
 pub use peer_transport::{FRAME_BYTES_MAX, PeerCounts, PeerOptions, PeerSink, PeerTransport};
