@@ -41,7 +41,7 @@ impl Dialer {
     }
 }
 
-/// Where each relay of this process leads, by its address. That is a bound port of the host, so it is unique among runs.
+/// Where each relay of this process leads, by its address. A bound port of the host is unique among runs.
 static RELAYS: Mutex<BTreeMap<SocketAddr, (Dialer, SocketAddr)>> = Mutex::new(BTreeMap::new());
 
 /// Connects to an address that a backend gave out for a node. Use it instead of [`TcpStream::connect`].

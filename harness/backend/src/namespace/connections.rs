@@ -1,4 +1,4 @@
-//! What the switch remembers about TCP connections while a rule is set. Both tables are keyed by ports, which bounds them.
+//! What the switch remembers about TCP connections while a rule is set. The number of ports bounds both tables.
 
 use std::{collections::BTreeMap, time::Duration};
 

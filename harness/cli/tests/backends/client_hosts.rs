@@ -133,6 +133,8 @@ pub(super) async fn rules_affect_one_group_node_and_direction(listen: Listen) {
     let n2 = rig.network().expose("n2", it.nodes[1].listens[0]).await.unwrap();
     // The second passes the relay.
     let mut streams = [echo(dial(it.a_n1)).await, echo(TcpStream::connect(it.a_n1)).await];
+    // Lets delayed acknowledgements pass.
+    rig.clock.sleep(QUIET_PERIOD).await;
     for direction in Direction::BOTH {
         rig.set_rule(&link(), direction, LinkRule::CUT).await;
         let expected = Direction::BOTH.map(|half| half != direction);
