@@ -14,6 +14,8 @@ use crate::{Count, Effect, connect::Dialer, socket_owner::is_open};
 
 /// Timeout for connecting upstream. It expires if a cut lies between a relay and its node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A handshake that takes this long was held up by a fault.
+const SLOW_HANDSHAKE: Duration = Duration::from_millis(100);
 
 /// The parts of a link that a connection uses.
 pub(super) struct Context<'a> {
@@ -43,9 +45,15 @@ pub(super) async fn serve(client: TcpStream, context: Context<'_>, mut resets: w
     if was_cut && gave_up(&client).await {
         return reset(&client);
     }
+    let began = context.clock.now();
     let Some(upstream) = dial(&context).await else {
         return reset(&client);
     };
+    // A relay meets a cut in its own handshake instead.
+    if context.clock.now().since(began) >= SLOW_HANDSHAKE && gave_up(&client).await {
+        reset(&upstream);
+        return reset(&client);
+    }
     let _ = client.set_nodelay(true);
     let _ = upstream.set_nodelay(true);
     let conn = watch::Sender::new(ConnState::default());

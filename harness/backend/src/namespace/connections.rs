@@ -50,9 +50,9 @@ fn ports((from, to): Pair, tcp: &TcpSlice<'_>) -> [u16; 2] {
     }
 }
 
-/// The last segment of each connection that a cut dropped.
+/// The last segment of each connection that a rule dropped.
 ///
-/// TCP doubles its retransmission timeout during a cut, so it can stay silent for as long again after the heal. Between
+/// TCP doubles its retransmission timeout after each loss, so it can stay silent for as long again after the heal. Between
 /// clients and nodes, that would count as the system's recovery time. Delivering these segments at the heal has the
 /// effect of a retransmission at that moment.
 #[derive(Default)]

@@ -115,9 +115,10 @@ impl Shaper {
         [(from, to), (to, from)].into_iter().filter_map(limit).min()
     }
 
-    /// Receives the [`Dropped`] frames of the paths that are no longer cut. Returns replies.
+    /// Receives the [`Dropped`] frames of the paths that no longer drop any. Returns replies.
     pub(super) fn retransmit(&mut self, now: Nanos) -> Vec<Vec<u8>> {
-        let open = self.paths.values_mut().filter(|path| !path.rule.cut);
+        let drops = |rule: &LinkRule| rule.cut || rule.loss_percent > 0 || rule.bytes_per_s.is_some();
+        let open = self.paths.values_mut().filter(|path| !drops(&path.rule));
         let dropped = Vec::from_iter(open.flat_map(|path| path.dropped.take(now)));
         let frames = dropped.iter().filter_map(|bytes| Frame::parse(bytes));
         frames.flat_map(|frame| self.receive(&frame, now)).collect()
@@ -170,11 +171,15 @@ impl Shaper {
             let admitted = self.admitted.entry(unordered(pair)).or_default();
             !admitted.admits(pair, tcp, if rule.cut { 0 } else { max })
         });
-        if rule.cut {
-            path.traffic.add(Effect::Blocked, count);
-            if frame.origin() == Origin::Target && frame.from.max(to) >= self.nodes {
+        let is_of_client = frame.origin() == Origin::Target && frame.from.max(to) >= self.nodes;
+        let remember = |path: &mut Path| {
+            if is_of_client {
                 path.dropped.keep(frame, now);
             }
+        };
+        if rule.cut {
+            path.traffic.add(Effect::Blocked, count);
+            remember(path);
             return rule.reject.then(|| frame.rejection()).flatten().into_iter().collect();
         }
         let resets = (rule.reset || over_limit).then(|| frame.resets(to)).flatten();
@@ -187,12 +192,14 @@ impl Shaper {
         }
         if path.chance(rule.loss_percent) {
             path.traffic.add(Effect::Lost, count);
+            remember(path);
             return Vec::new();
         }
         let mut due = now;
         if let Some(rate) = rule.bytes_per_s {
             path.traffic.add(Effect::Throttled, count);
             if path.busy_until.since(now) > BACKLOG_MAX {
+                remember(path);
                 return Vec::new();
             }
             let transmission = Duration::from_nanos(frame.len() as u64 * 1_000_000_000 / rate.max(1));

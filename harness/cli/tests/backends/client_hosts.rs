@@ -213,15 +213,46 @@ pub(super) async fn connection_limit_acts_on_packets(listen: Listen) {
     assert_eq!(it.admitted(5).await, 5);
 }
 
-/// TCP retransmits about 3.4 s into a cut, and next after more than 6.4 s.
-pub(super) async fn connections_resume_at_the_heal() {
+/// TCP retransmits about 3.4 s into the fault, and next after more than 6.4 s.
+pub(super) async fn connections_resume_at_the_heal(fault: &str) {
     let it = Hosts::start(Listen::AssignedPort).await;
     let mut stream = echo(dial(it.a_n1)).await;
-    it.rig.set_rule(&link(), Direction::Forward, LinkRule::CUT).await;
+    let rule = LinkRule {
+        cut: fault == "cut",
+        loss_percent: if fault == "loss" { 100 } else { 0 },
+        ..LinkRule::default()
+    };
+    it.rig.set_rule(&link(), Direction::Forward, rule).await;
     assert_held(&mut stream).await;
     it.rig.clock.sleep(Duration::from_millis(3700)).await;
     it.rig.set_rule(&link(), Direction::Forward, LinkRule::default()).await;
     timeout(Duration::from_secs(2), receive(&mut stream)).await.unwrap();
+}
+
+pub(super) async fn relay_drops_a_request_that_was_abandoned_during_a_cut() {
+    let it = Hosts::start(Listen::AssignedPort).await;
+    it.rig.set_rule(&link(), Direction::Forward, LinkRule::CUT).await;
+    let mut abandoned = TcpStream::connect(it.a_n1).await.unwrap();
+    abandoned.write_all(&[b'e'; 10_000]).await.unwrap();
+    with_timeout(async {
+        while it.packets(Direction::Forward, Effect::Blocked).await == 0 {
+            it.rig.clock.sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+    drop(abandoned);
+    it.rig.clock.sleep(Duration::from_millis(200)).await;
+    // A delay makes the switch count what passes.
+    let delay = LinkRule {
+        delay: Duration::from_millis(1),
+        ..LinkRule::default()
+    };
+    it.rig.set_rule(&link(), Direction::Forward, delay).await;
+    echo(TcpStream::connect(it.a_n1)).await;
+    it.rig.clock.sleep(QUIET_PERIOD).await;
+    let traffic = it.rig.links().traffic(&[(link(), Direction::Forward)]).await;
+    let bytes = traffic.unwrap().count(Effect::Delayed).bytes;
+    assert!((1..5000).contains(&bytes), "{bytes}");
 }
 
 /// Echoes one byte on each connection, and keeps it open.

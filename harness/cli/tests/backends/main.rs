@@ -209,7 +209,10 @@ fn tests() -> Vec<Test> {
             rules_affect_one_group_node_and_direction,
             connection_limit_acts_on_packets);
     }
-    add!([Namespaces], client_hosts: connections_resume_at_the_heal);
+    for fault in ["cut", "loss"] {
+        add!([Namespaces], client_hosts(fault): connections_resume_at_the_heal);
+    }
+    add!([Namespaces], client_hosts: relay_drops_a_request_that_was_abandoned_during_a_cut);
     add!([Namespaces, Processor], client_hosts(Mode::Loopback): many_connections_stay_open);
     add!([Processor], client_hosts(Mode::Proxy): many_connections_stay_open);
     add!([], isolation(Mode::Proxy): sockets_behave_as_without_the_harness);

@@ -28,8 +28,8 @@ impl FaultKind for Bandwidth {
         name: "bandwidth",
         group: FaultGroup::Network,
         summary: "limits bytes per second between nodes; excess data is queued",
-        evidence: "a probe of 200 ms worth of bytes takes at least that long in each limited direction; after the heal \
-         it is faster",
+        evidence: "traffic passed the limit; behind proxies, a probe of 200 ms worth of bytes also takes at least that \
+         long in each limited direction, and less after the heal",
         example: "bandwidth: { from: { zone: a }, to: { zone: a }, bytes_per_second: 20000, plane: client }",
         needs: &[Capability::BANDWIDTH],
         heals: true,

@@ -164,12 +164,16 @@ fn unsupported_operation(plan: &Plan, spec: &SystemSpec, images: bool) -> Option
 /// Explains why the nodes of `system` are connected by proxies, if `plan` could give them namespaces but does not.
 #[must_use]
 pub fn proxy_fallback(plan: &Plan, system: &SystemSpec) -> Option<String> {
-    let command = command(system).filter(|_| plan.backend == "process")?;
+    let (why, covered) = match &system.kind {
+        _ if plan.backend != "process" => return None,
+        SystemKind::Scripted(_) => return None,
+        SystemKind::Command(command) => (system::why_not_isolated(command)?, " to `{address:...}`"),
+        SystemKind::Registered(_) => (backend::process::namespaces_unavailable()?, ""),
+    };
     Some(format!(
-        "system `{}` runs behind proxies instead of in namespaces ({}), so network faults cover only TCP connections to \
-         `{{address:...}}`",
-        system.name,
-        system::why_not_isolated(command)?
+        "system `{}` runs behind proxies instead of in namespaces ({why}), so network faults cover only TCP \
+         connections{covered}",
+        system.name
     ))
 }
 

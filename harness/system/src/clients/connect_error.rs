@@ -8,7 +8,7 @@ use nix::libc::{EADDRNOTAVAIL, EMFILE, ENFILE};
 pub(super) fn not_connected(error: &std::io::Error) -> CallFailure {
     use std::io::ErrorKind;
     if matches!(error.raw_os_error(), Some(EMFILE | ENFILE | EADDRNOTAVAIL)) {
-        return CallFailure::rejected(ErrorCode::NoSocket.to_string());
+        return CallFailure::refused(ErrorCode::NoSocket.to_string());
     }
     CallFailure::refused(match error.kind() {
         ErrorKind::ConnectionRefused => "connection refused",
