@@ -23,7 +23,7 @@ use tokio::{
 use crate::{WorkloadControl, WorkloadError, schedule::MergedSchedules};
 
 /// The least time between two wake-ups. At a high rate, waking for each operation would cost more than sending it.
-const WAKE_INTERVAL_MIN: Duration = Duration::from_micros(250);
+const WAKE_INTERVAL_MIN: Duration = Duration::from_micros(400);
 /// Operations dispatched in a row before the earlier ones and their responses get a turn.
 const BATCH: u32 = 32;
 /// An operation that is dispatched within this time shows that the dispatcher keeps up.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{Nanos, millis, stats::percentile},
+    base::{Nanos, millis},
     history::{Class, Outcome},
 };
 use hdrhistogram::Histogram;
@@ -147,15 +147,18 @@ impl Meter {
     }
 }
 
-/// The statistics of each class, with the latencies whose percentiles are still missing. Sorting them while the meter is
+/// The statistics of each class, with the latencies whose percentiles are still missing. Finding those while the meter is
 /// locked would delay the load.
 pub(crate) struct Recent(Vec<(Class, (ClassProgress, Vec<Duration>))>);
 
 impl Recent {
     pub(crate) fn summarize(self) -> BTreeMap<Class, ClassProgress> {
         let classes = self.0.into_iter().map(|(class, (mut progress, mut took))| {
-            took.sort_unstable();
-            [progress.p50_ms, progress.p99_ms] = [50, 99].map(|percent| percentile(&took, percent).map(millis));
+            // The nearest rank, as in the analysis.
+            [progress.p50_ms, progress.p99_ms] = [50, 99].map(|percent| {
+                let rank = (took.len() * percent).div_ceil(100).checked_sub(1)?;
+                Some(millis(*took.select_nth_unstable(rank).1))
+            });
             (class, progress)
         });
         classes.collect()

@@ -50,6 +50,8 @@ fn device(index: u32, name: impl Into<String>) -> Device {
 pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
     disable_ipv6();
     let (hub, hub_namespace) = (Netlink::open()?, File::open("/proc/self/ns/net")?);
+    // Docker loads the module that passes bridged frames through the firewall, which only costs time here.
+    let _ = fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "0");
     let bridge = device(100, "bridge");
     hub.add_bridge(&bridge).to("create a bridge")?;
     let switch = (&device(SWITCH, "switch"), mac(OUTSIDE));

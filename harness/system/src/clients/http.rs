@@ -8,16 +8,17 @@ use firedrill_workload::{
     Balancer, Route,
     client::{AttemptResult, CallFailure, OpClient},
 };
-use hyper::header::CONTENT_ENCODING;
 
 use super::{
     ClientNode, ClientOptions, balancer,
     http_body::BodyCheck,
-    http1::{Http1, OpenResponse},
+    http1::{Encoded, Http1, OpenResponse},
 };
 
 pub(super) struct Http {
     nodes: Vec<ClientNode>,
+    /// The request for each node.
+    requests: Vec<Result<Encoded, CallFailure>>,
     balancer: Balancer,
     http: Http1,
     options: ClientOptions,
@@ -27,6 +28,10 @@ impl Http {
     pub(super) fn new(nodes: Vec<ClientNode>, options: &ClientOptions) -> Self {
         Self {
             balancer: balancer(&nodes),
+            requests: (nodes
+                .iter()
+                .map(|node| Encoded::new(node.address, node.tls.as_ref(), options)))
+            .collect(),
             nodes,
             http: Http1::default(),
             options: options.clone(),
@@ -35,19 +40,22 @@ impl Http {
 
     /// Reads the body as far as needed, and judges the response. The outer error means that it was cut short.
     async fn judge(&self, mut open: OpenResponse, route: &Route) -> Result<Option<CallFailure>, CallFailure> {
-        let (options, status) = (&self.options, open.response.status().as_u16());
+        let (options, status) = (&self.options, open.head.status);
         let failure = self.classify(status);
         let mut body = BodyCheck::new(options);
-        route.set_timeout_reason(&match options.stream {
-            true => format!("status {status} arrived, but the expected start of the body did not"),
-            false => format!("status {status} arrived, but the body did not end; if it never does, set `stream: true`"),
-        });
-        let encoding = open.response.headers().get(CONTENT_ENCODING);
-        let is_unreadable = body.has_conditions() && encoding.is_some_and(|it| it != "identity");
+        if !open.has_arrived() {
+            route.set_timeout_reason(&match options.stream {
+                true => format!("status {status} arrived, but the expected start of the body did not"),
+                false => {
+                    format!("status {status} arrived, but the body did not end; if it never does, set `stream: true`")
+                }
+            });
+        }
+        let is_unreadable = body.has_conditions() && open.head.is_encoded;
         while !(options.stream && (failure.is_some() || is_unreadable || body.is_decided()))
             && let Some(chunk) = open.chunk().await?
         {
-            body.feed(&chunk);
+            body.feed(chunk);
         }
         open.finish();
         let problem = match is_unreadable {
@@ -107,10 +115,8 @@ impl OpClient for Http {
         let node = &self.nodes[attempt.index];
         let answered_by = Some(node.name.clone());
         let exchange = async {
-            let open = self
-                .http
-                .send(node.address, node.tls.as_ref(), &self.options, route)
-                .await?;
+            let request = self.requests[attempt.index].as_ref().map_err(Clone::clone)?;
+            let open = self.http.send(node.address, node.tls.as_ref(), request, route).await?;
             self.judge(open, route).await
         };
         match exchange.await {

@@ -25,7 +25,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection that can be pooled.
 pub(super) trait Connection {
     /// Returns whether it is still open, as far as is known without waiting.
-    fn is_open(&self) -> bool;
+    fn is_open(&mut self) -> bool;
 }
 
 /// Connections to the nodes of one system.
@@ -57,8 +57,6 @@ enum Offer<C> {
 /// The right to use one connection. Dropping it means that the connection was lost.
 pub(super) struct Lease<C> {
     node: Arc<Node<C>>,
-    /// Whether the connection was opened for this lease.
-    pub(super) is_new: bool,
 }
 
 impl<C> Default for Pool<C> {
@@ -105,8 +103,7 @@ impl<C: Connection> Pool<C> {
                 }
             }
         };
-        let is_new = idle.is_none();
-        let lease = Lease { node, is_new };
+        let lease = Lease { node };
         if let Some(connection) = idle {
             return Ok((connection, lease));
         }
@@ -135,7 +132,13 @@ impl<C: Connection> Pool<C> {
                 dialled.map_err(|it| format!("{opened} were opened, and the next failed ({})", it.reason))?;
             lock(&node.state).idle.push(connection);
         }
-        match lock(&node.state).idle.iter().filter(|it| !it.is_open()).count() {
+        match lock(&node.state)
+            .idle
+            .iter_mut()
+            .map(C::is_open)
+            .filter(|is_open| !is_open)
+            .count()
+        {
             0 => Ok(()),
             closed => Err(format!("the node closed {closed} of them")),
         }
@@ -144,7 +147,7 @@ impl<C: Connection> Pool<C> {
 
 impl<C: Connection> State<C> {
     fn offer(&mut self) -> Offer<C> {
-        while let Some(connection) = self.idle.pop() {
+        while let Some(mut connection) = self.idle.pop() {
             if connection.is_open() {
                 self.leased += 1;
                 return Offer::Idle(connection);
@@ -209,7 +212,7 @@ mod tests {
     struct Fake(bool);
 
     impl Connection for Fake {
-        fn is_open(&self) -> bool {
+        fn is_open(&mut self) -> bool {
             self.0
         }
     }

@@ -169,6 +169,86 @@ async fn http_reuses_connection_and_skips_refusing_node() {
     );
 }
 
+/// Returns the outcomes of two requests to a server that always sends `response`, and how many connections they used.
+/// With a `piece` of 1 it arrives byte by byte. A `!` at the end closes the connection.
+async fn ask_twice(method: &str, response: &'static str, piece: usize) -> (Vec<String>, usize) {
+    let server = server(move |mut stream, _| async move {
+        stream.set_nodelay(true).unwrap();
+        while read_request(&mut stream).await {
+            for bytes in response.trim_end_matches('!').as_bytes().chunks(piece) {
+                let _ = stream.write_all(bytes).await;
+                tokio::task::yield_now().await;
+            }
+            if response.ends_with('!') {
+                return;
+            }
+        }
+    })
+    .await;
+    let options = ClientOptions {
+        method: method.to_owned(),
+        expect: if response.contains("abc") { "abcdef" } else { "" }.to_owned(),
+        excludes: "\r".to_owned(),
+        ..ClientOptions::default()
+    };
+    let client = client("http", &[server.address], &options);
+    let outcomes = vec![outcome(&request(&client).await).1, outcome(&request(&client).await).1];
+    (outcomes, server.accepted.load(Ordering::SeqCst))
+}
+
+#[tokio::test]
+async fn http_finds_the_end_of_every_kind_of_response() {
+    let (invalid, short) = ("invalid HTTP response", "answer cut short");
+    for (method, response, expected, connections) in [
+        ("GET", "1.1 200 OK|Content-Length: 6, 6||abcdef", "n1", 1),
+        (
+            "GET",
+            "1.1 200 OK|Transfer-Encoding: Chunked||3;x=y|abc|3|def|0|T: 1||",
+            "n1",
+            1,
+        ),
+        (
+            "GET",
+            "1.1 200 OK|content-length: 1|transfer-encoding: chunked||6|abcdef|0||",
+            "n1",
+            1,
+        ),
+        ("GET", "1.1 103 Early Hints|link: x||HTTP/1.1 204 No Content||", "n1", 1),
+        ("HEAD", "1.1 200 OK|content-length: 6||", "n1", 1),
+        ("GET", "1.1 304 Not Modified|content-length: 6||", "status 304", 1),
+        ("GET", "1.0 200 OK|Connection: Keep-Alive|content-length: 0||", "n1", 1),
+        ("GET", "1.0 200 OK|content-length: 0||", "n1", 2),
+        ("GET", "1.1 200 OK|connection: x, close|content-length: 0||", "n1", 2),
+        ("GET", "1.1 101 Switching Protocols||", "status 101", 2),
+        ("GET", "1.1 200 OK||abcdef!", "n1", 2),
+        ("GET", "1.1 200 OK|content-length: 7||abcdef!", short, 2),
+        ("GET", "1.1 200 OK|transfer-encoding: chunked||6|abcdef|!", short, 2),
+        ("GET", "1.1 200 OK|transfer-encoding: chunked||6|abcdef|0|!", short, 2),
+        ("GET", "1.1 200 OK|transfer-encoding: chunked||5|abcdef|0||", invalid, 2),
+        ("GET", "1.1 200 OK|transfer-encoding: chunked||||", invalid, 2),
+        ("GET", "1.1 200 OK|content-length: 1|content-length: 2||ab", invalid, 2),
+        ("GET", "1.1 200 OK|content-length: +0||", invalid, 2),
+        ("GET", "1.1 200 OK|content-le!", "connection lost", 2),
+        ("GET", "9 hello||", invalid, 2),
+    ] {
+        let response: &str = format!("HTTP/{}", response.replace('|', "\r\n")).leak();
+        for piece in [1, usize::MAX] {
+            let expected = (vec![expected.to_owned(); 2], connections);
+            assert_eq!(
+                ask_twice(method, response, piece).await,
+                expected,
+                "{response:?} in pieces of {piece}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn http_never_takes_a_surplus_response_for_the_next_one() {
+    let twice = "HTTP/1.1 204 No Content\r\n\r\nHTTP/1.1 500 Surplus\r\ncontent-length: 0\r\n\r\n";
+    assert_eq!(ask_twice("GET", twice, usize::MAX).await, (vec!["n1".to_owned(); 2], 2));
+}
+
 #[tokio::test]
 async fn http_opens_connections_in_advance_and_uses_them() {
     let healthy = server(|stream, _| answer_all(stream, "204 No Content", "")).await;

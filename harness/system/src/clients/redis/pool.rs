@@ -18,7 +18,7 @@ const REPLY_BYTES_MAX: u64 = 128 << 20;
 pub(super) struct Pool(pool::Pool<TcpStream>);
 
 impl pool::Connection for TcpStream {
-    fn is_open(&self) -> bool {
+    fn is_open(&mut self) -> bool {
         // No reply is pending, so a readable connection has been closed.
         matches!(self.try_read(&mut [0]), Err(error) if error.kind() == std::io::ErrorKind::WouldBlock)
     }
