@@ -59,8 +59,10 @@ pub(super) fn restart_downtime_includes_the_shutdown(backend: &str) {
     let times: Vec<f64> = run.log("n1").lines().filter_map(|line| line.parse().ok()).collect();
     let logged_ms = (times[2] - times[1]) / 1e6;
     let row = run.find("recovery", &json!({ "fault": "1-restart", "group": "all" }));
-    for metric in ["time_to_first_success_ms", "downtime_ms"] {
-        let error = row[metric].as_f64().unwrap() - logged_ms;
+    // The node's log starts when the signal arrives, which a busy Docker engine delays.
+    let delivery_ms = row["time_to_impact_ms"].as_f64().unwrap();
+    for (metric, before_log_ms) in [("time_to_first_success_ms", delivery_ms), ("downtime_ms", 0.0)] {
+        let error = row[metric].as_f64().unwrap() - before_log_ms - logged_ms;
         assert!(error.abs() < 300.0, "the node logged {logged_ms}: {metric} of {row}");
     }
 }

@@ -91,7 +91,7 @@ fn each_request_key_is_rejected_by_the_clients_that_lack_it() {
             "send" => ("a", &["tcp"]),
             "expect" => ("a", &["tcp", "http"]),
             "headers" => ("{ a: b }", &["http"]),
-            "status" => ("200", &["http"]),
+            "status" | "connections" => ("200", &["http"]),
             "stream" => ("true", &["http"]),
             _ => ("PUT", &["http"]),
         };
