@@ -26,6 +26,8 @@ use crate::{WorkloadControl, WorkloadError, schedule::MergedSchedules};
 const WAKE_INTERVAL_MIN: Duration = Duration::from_micros(400);
 /// Operations dispatched in a row before the earlier ones and their responses get a turn.
 const BATCH: u32 = 32;
+/// The most turns that they get, so that a runtime that never catches up does not stop the schedule.
+const YIELDS_MAX: u32 = 256;
 /// An operation that is dispatched within this time shows that the dispatcher keeps up.
 const ON_TIME: Duration = Duration::from_millis(2);
 /// The generator is overloaded while it is this late, after it has been behind for `OVERLOAD_OPERATIONS` in a row. A
@@ -266,7 +268,14 @@ impl Timer {
         self.in_a_row += 1;
         if self.in_a_row > BATCH {
             self.in_a_row = 0;
-            tokio::task::yield_now().await;
+            // Tasks that overflow a worker's own queue rarely get a turn beside new ones, and would time out there.
+            let metrics = Handle::current().metrics();
+            for _ in 0..YIELDS_MAX {
+                tokio::task::yield_now().await;
+                if metrics.global_queue_depth() == 0 {
+                    break;
+                }
+            }
         }
     }
 }
@@ -387,6 +396,27 @@ mod tests {
         dispatch.stop();
         let at_stop = *lock(&submitted);
         assert_eq!(200 + receiver.iter().count(), at_stop);
+    }
+
+    #[test]
+    fn dispatcher_that_is_behind_waits_for_tasks_that_overflowed() {
+        let clock = RunClock::start();
+        let executor = Executor::dedicated("load", Builder::new_multi_thread().worker_threads(1)).expect("a thread");
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let (handle, waiting) = (executor.handle().clone(), Arc::new(Mutex::new(0)));
+        // A batch starts more tasks than the worker's queue holds.
+        let submit = move |_, _| {
+            let _sent = sender.send(*lock(&waiting));
+            for waiting in std::iter::repeat_n(Arc::clone(&waiting), 20) {
+                *lock(&waiting) += 1;
+                handle.spawn(async move { *lock(&waiting) -= 1 });
+            }
+        };
+        // A second's worth is overdue from the start.
+        let clock = RunClock::with_origin(clock.origin_monotonic_ns() - 1_000_000_000);
+        let _dispatch = Dispatcher::start(&executor, clock, schedules(Nanos(0), 1e4), Arc::default(), submit);
+        let most = receiver.iter().take(5000).max();
+        assert!(most < Some(2000), "{most:?} tasks were waiting");
     }
 
     #[test]
