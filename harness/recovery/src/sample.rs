@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use firedrill_core::{
-    base::{IdSet, LookupSet, Nanos},
-    history::{Class, CommitStatus, ErrorCode, History, Name, Outcome, SystemView, Trigger},
+    base::{LookupSet, Nanos},
+    history::{Class, CommitStatus, History, Name, SystemView, Trigger},
 };
 
 use crate::harness_lag::{HarnessLag, lag};
@@ -135,19 +135,15 @@ pub(crate) fn samples_of<'a>(
     harness_lag: &HarnessLag,
 ) -> Vec<Sample<'a>> {
     let (from, to) = (load_start(history), history.load_end());
-    // What the generator was too late to send says nothing about the system. Other shedding can follow from an outage.
-    let shed = system.operations.iter().filter(|o| o.outcome == Outcome::Shed);
-    let too_late = shed.filter(|o| o.error.as_deref().and_then(ErrorCode::of) == Some(ErrorCode::BehindSchedule));
-    let too_late: IdSet = too_late.map(|o| o.id).collect();
-    let is_measured = |id: u64, at: Nanos| at >= from && at < to && !too_late.contains(id);
+    let in_window = |at: Nanos| at >= from && at < to;
     let member = |session: u64| members.contains(session);
     if class == Class::Deliver {
-        return deliveries(history, system, harness_lag, &is_measured, &member);
+        return deliveries(history, system, harness_lag, &in_window, &member);
     }
     system
         .operations
         .iter()
-        .filter(|o| o.class == class && is_measured(o.id, o.intended) && member(o.session))
+        .filter(|o| o.class == class && in_window(o.intended) && member(o.session))
         .map(|o| Sample {
             intended: o.intended,
             sent: o.decided_sent,
@@ -173,12 +169,12 @@ fn deliveries<'a>(
     history: &History,
     system: &'a SystemView,
     harness_lag: &HarnessLag,
-    is_measured: &dyn Fn(u64, Nanos) -> bool,
+    in_window: &dyn Fn(Nanos) -> bool,
     member: &dyn Fn(u64) -> bool,
 ) -> Vec<Sample<'a>> {
     system
         .deliveries()
-        .filter(|d| is_measured(d.item.operation, d.item.intended) && member(d.session))
+        .filter(|d| in_window(d.item.intended) && member(d.session))
         .map(|d| {
             let done = match (d.delivered, d.item.commit_status) {
                 (Some(shown), _) => shown,
@@ -235,28 +231,6 @@ mod tests {
         let samples = samples(&history, &history.systems["main"], Class::Deliver, ALL_CLIENTS);
         let held = samples.iter().find(|it| it.intended > Nanos::from_millis(5000));
         assert_eq!(held.unwrap().lag, Duration::from_millis(650));
-    }
-
-    #[test]
-    fn only_shedding_that_the_system_may_have_caused_counts_against_it() {
-        use firedrill_core::history::{Event, synthetic::Script};
-        let script = Script::default();
-        let failures = |code: ErrorCode| {
-            let mut events = script.events();
-            let window = Nanos::from_millis(5000)..Nanos::from_millis(5200);
-            for event in &mut events {
-                if let Event::Op(op) = event
-                    && window.contains(&op.intended)
-                {
-                    (op.outcome, op.error) = (Outcome::Shed, Some(code.to_string()));
-                }
-            }
-            let history = History::new(script.header(), events);
-            let samples = samples(&history, &history.systems["main"], Class::Send, ALL_CLIENTS);
-            samples.iter().filter(|it| !it.ok).count()
-        };
-        assert_eq!(failures(ErrorCode::BehindSchedule), 0);
-        assert!(failures(ErrorCode::InFlightMax) > 0 && failures(ErrorCode::NoSocket) > 0);
     }
 
     #[test]

@@ -593,6 +593,30 @@ fn reports_generator_shedding_with_its_cause() {
 }
 
 #[test]
+fn operations_that_the_generator_was_too_late_for_neither_pass_nor_fail_a_budget() {
+    let script = with_plan(script(), "/validity/shed_percent", json!(50));
+    let script = with_plan(script, "/expect/slo", json!(["send.success >= 100%"]));
+    let verdict = |code: &str| {
+        let mut events = script.events();
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && op.id % 20 == 0
+            {
+                (op.outcome, op.error) = (Outcome::Shed, Some(code.to_owned()));
+            }
+        }
+        let budgets = analyze_events(script.header(), events, None).budgets;
+        budgets
+            .iter()
+            .find(|it| it.expr.contains("success >= 100"))
+            .unwrap()
+            .verdict
+    };
+    assert_eq!(verdict("behind_schedule"), BudgetVerdict::Unknown);
+    assert_eq!(verdict("in_flight_max"), BudgetVerdict::Fail);
+}
+
+#[test]
 fn too_little_traffic_is_inconclusive() {
     let sparse = Script {
         gap: Duration::from_secs(2),

@@ -69,6 +69,12 @@ pub(crate) fn why_metrics_invalid(history: &History, load: &LoadSummary) -> Opti
         problems.push("the steady state was never reached".to_owned());
     }
     check_shedding(history, load, &mut problems);
+    // Metrics count these as failures, so that they cannot hide an outage. But they are not the system's.
+    let shed = load_operations(history).filter(|it| it.outcome == Outcome::Shed);
+    let codes = shed.filter_map(|it| ErrorCode::of(it.error.as_deref()?));
+    if let count @ 1.. = codes.filter(|code| *code == ErrorCode::BehindSchedule).count() {
+        problems.push(format!("the generator fell behind and shed {count} operations"));
+    }
     problems.into_iter().next()
 }
 
