@@ -14,8 +14,8 @@ use crate::{Count, Effect, connect::Dialer, socket_owner::is_open};
 
 /// Timeout for connecting upstream. It expires if a cut lies between a relay and its node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A handshake that takes this long was held up by a fault.
-const SLOW_HANDSHAKE: Duration = Duration::from_millis(100);
+/// A handshake that takes this long has lost a SYN.
+const SLOW_HANDSHAKE: Duration = Duration::from_secs(1);
 
 /// The parts of a link that a connection uses.
 pub(super) struct Context<'a> {

@@ -115,10 +115,9 @@ impl Shaper {
         [(from, to), (to, from)].into_iter().filter_map(limit).min()
     }
 
-    /// Receives the [`Dropped`] frames of the paths that no longer drop any. Returns replies.
+    /// Receives the [`Dropped`] frames of the paths that are not cut, under their current rules. Returns replies.
     pub(super) fn retransmit(&mut self, now: Nanos) -> Vec<Vec<u8>> {
-        let drops = |rule: &LinkRule| rule.cut || rule.loss_percent > 0 || rule.bytes_per_s.is_some();
-        let open = self.paths.values_mut().filter(|path| !drops(&path.rule));
+        let open = self.paths.values_mut().filter(|path| !path.rule.cut);
         let dropped = Vec::from_iter(open.flat_map(|path| path.dropped.take(now)));
         let frames = dropped.iter().filter_map(|bytes| Frame::parse(bytes));
         frames.flat_map(|frame| self.receive(&frame, now)).collect()

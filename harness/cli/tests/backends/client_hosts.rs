@@ -241,7 +241,7 @@ pub(super) async fn relay_drops_a_request_that_was_abandoned_during_a_cut() {
     })
     .await;
     drop(abandoned);
-    it.rig.clock.sleep(Duration::from_millis(200)).await;
+    it.rig.clock.sleep(Duration::from_millis(1100)).await;
     // A delay makes the switch count what passes.
     let delay = LinkRule {
         delay: Duration::from_millis(1),
