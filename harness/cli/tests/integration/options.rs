@@ -113,6 +113,20 @@ fn each_request_key_is_rejected_by_the_clients_that_lack_it() {
 }
 
 #[test]
+fn framing_headers_must_fit_the_body() {
+    for (headers, expected) in [
+        ("Content-Length: '3'", ""),
+        ("Transfer-Encoding: chunked", ""),
+        ("Content-Length: '2'", "`Content-Length: 3`"),
+        ("Transfer-Encoding: gzip", "do not fit"),
+        ("Transfer-Encoding: chunked, Content-Length: '3'", "do not fit"),
+    ] {
+        let load = format!("load: [{{ request: {{ body: abc, headers: {{ {headers} }} }}, rate: 1/s }}]");
+        check(&format!("{HEADER}{}\n", command("client: http")), &load, expected);
+    }
+}
+
+#[test]
 fn settings_without_an_effect_are_rejected() {
     let start = format!(
         "{HEADER}{}\nload:\n  - {{ request: {{}}, rate: 1/s, probe: 5/s }}\n",

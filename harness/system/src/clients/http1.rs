@@ -36,6 +36,7 @@ pub(super) struct Encoded {
     /// The bytes before and after the attempt's `traceparent`.
     parts: [Vec<u8>; 2],
     has_traceparent: bool,
+    /// Whether the response ends with its head.
     is_head: bool,
     /// Whether the connection cannot carry another request afterwards.
     is_last: bool,
@@ -79,7 +80,7 @@ impl Encoded {
         Ok(Self {
             parts: [head, tail.into_bytes()],
             has_traceparent: headers.contains_key("traceparent"),
-            is_head: method == Method::HEAD,
+            is_head: [Method::HEAD, Method::CONNECT].contains(method),
             is_last: closes || method == Method::CONNECT,
         })
     }
@@ -123,7 +124,7 @@ impl Head {
         let Status::Complete(size) = parsed.ok()? else {
             return Some(Status::Partial);
         };
-        let status = response.code?;
+        let status = response.code.filter(|code| *code >= 100)?;
         let named = |name: &'static str| {
             let headers = response
                 .headers
@@ -296,8 +297,11 @@ impl OpenResponse {
     }
 
     /// Keeps the connection for the next request if it can carry one, and otherwise closes it.
-    pub(super) fn finish(self) {
+    pub(super) fn finish(mut self) {
         if self.head.remaining == Remaining::Bytes(0) && !self.head.is_last && self.stream.unread().is_empty() {
+            self.stream.start = 0;
+            self.stream.buffer.clear();
+            self.stream.buffer.shrink_to(2 * READ_BYTES);
             self.lease.keep(self.stream);
         } else {
             self.lease.close();

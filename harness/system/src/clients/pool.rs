@@ -19,6 +19,8 @@ use tokio::{sync::Notify, time::Instant};
 const DIAL_INTERVAL: Duration = Duration::from_millis(1);
 /// It may get this many at once.
 const DIAL_BURST: u32 = 256;
+/// Closed connections that one request discards. Closing thousands at once would stall the load.
+const DISCARDS_MAX: usize = 32;
 /// Timeout for a connection that is opened before the load.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -107,6 +109,8 @@ impl<C: Connection> Pool<C> {
         if let Some(connection) = idle {
             return Ok((connection, lease));
         }
+        // The dial rate may leave room for a waiting request too.
+        lease.node.released.notify_last();
         // Boxed, because few requests dial and the future is large.
         let dialled = Box::pin(dial()).await;
         lock(&lease.node.state).refusal = dialled.as_ref().err().cloned();
@@ -147,7 +151,8 @@ impl<C: Connection> Pool<C> {
 
 impl<C: Connection> State<C> {
     fn offer(&mut self) -> Offer<C> {
-        while let Some(mut connection) = self.idle.pop() {
+        for _ in 0..DISCARDS_MAX {
+            let Some(mut connection) = self.idle.pop() else { break };
             if connection.is_open() {
                 self.leased += 1;
                 return Offer::Idle(connection);

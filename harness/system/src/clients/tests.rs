@@ -229,6 +229,7 @@ async fn http_finds_the_end_of_every_kind_of_response() {
         ("GET", "1.1 200 OK|content-length: 1|content-length: 2||ab", invalid, 2),
         ("GET", "1.1 200 OK|content-length: +0||", invalid, 2),
         ("GET", "1.1 200 OK|content-le!", "connection lost", 2),
+        ("GET", "1.1 099 None||", invalid, 2),
         ("GET", "9 hello||", invalid, 2),
     ] {
         let response: &str = format!("HTTP/{}", response.replace('|', "\r\n")).leak();

@@ -147,6 +147,18 @@ fn http_request(request: &RequestEntry, path: &str, findings: &mut Findings<'_>)
             format!("header `{name}` is invalid; write a name without spaces or colons and a value on one line")
         });
     }
+    let header = |wanted| {
+        let mut headers = request.headers.iter().flatten();
+        headers.find_map(|(name, value)| name.eq_ignore_ascii_case(wanted).then_some(value.as_str()))
+    };
+    let length = request.body.as_ref().map_or(0, String::len).to_string();
+    let is_framed = match (header("transfer-encoding"), header("content-length")) {
+        (Some(coding), stated) => coding.eq_ignore_ascii_case("chunked") && stated.is_none(),
+        (None, stated) => stated.is_none_or(|stated| stated == length),
+    };
+    findings.check(is_framed, &format!("{path}.headers"), || {
+        format!("the headers do not fit the body; set only `Content-Length: {length}` or `Transfer-Encoding: chunked`")
+    });
     if let Some(count) = request.connections {
         findings.check_range(&format!("{path}.connections"), count, 1..=CONNECTIONS_MAX);
     }
