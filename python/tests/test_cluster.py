@@ -57,13 +57,12 @@ def test_roles_follow_a_migration(firedrill, chat):
 def test_own_load_measures_an_outage_of_known_length(firedrill):
     cluster = firedrill.cluster(store(), expect={"recovery": ["request.time_to_recover < 1s"]}, **LOOSE)
     url = f"http://{cluster.address('n1')}/healthz"
-    slow = []
+    slow, fast = [], []
 
     def request(_):
         began = time.monotonic()
         urlopen(url).close()
-        if time.monotonic() - began > 0.5:
-            slow.append(began)
+        (slow if time.monotonic() - began > 0.5 else fast).append(began)
 
     cluster.start_load(request, rate=40, timeout=0.5)
     cluster.wait_steady()
@@ -73,8 +72,9 @@ def test_own_load_measures_an_outage_of_known_length(firedrill):
         with pytest.raises(NeverRecovered):
             fault.wait_recovered(timeout=1)
     measured = fault.wait_recovered().time_to_recover
-    # By the client's own log, the outage ended between the start and the timeout of its last slow request.
-    assert measured.high > max(slow) - after > 1 and measured.low < max(slow) + 0.5 - before, measured
+    # By the client's own log, the outage ended after its last slow request began, and before the next one's timeout.
+    ended_by = min(began for began in fast if began > max(slow)) + 0.5
+    assert measured.high > max(slow) - after > 1 and measured.low < ended_by - before, measured
     with pytest.raises(Failed, match="budget request.time_to_recover < 1s is exceeded"):
         cluster.finish()
 
