@@ -103,9 +103,9 @@ def row(tool, offered, result):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", help="a release build of firedrill")
-    parser.add_argument("--seconds", type=int, default=10)
-    parser.add_argument("--k6", type=int, nargs="*", default=[5000, 10000, 20000], metavar="RATE")
-    parser.add_argument("--rates", type=int, nargs="*", default=[10000, 20000, 30000, 100000], metavar="RATE")
+    parser.add_argument("--seconds", type=int, default=8)
+    parser.add_argument("--k6", type=int, nargs="*", default=[10000, 15000], metavar="RATE")
+    parser.add_argument("--rates", type=int, nargs="*", default=[15000, 20000, 25000, 40000, 100000], metavar="RATE")
     parser.add_argument("--connections", type=int, default=10000, help="idle connections in the last row; 0 skips it")
     options = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, resource.getrlimit(resource.RLIMIT_NOFILE)[1:] * 2)
