@@ -593,7 +593,7 @@ fn reports_generator_shedding_with_its_cause() {
 }
 
 #[test]
-fn operations_that_the_generator_was_too_late_for_neither_pass_nor_fail_a_budget() {
+fn operations_that_the_generator_could_not_send_neither_pass_nor_fail_a_budget() {
     let script = with_plan(script(), "/validity/shed_percent", json!(50));
     let script = with_plan(script, "/expect/slo", json!(["send.success >= 100%"]));
     let verdict = |code: &str| {
@@ -613,6 +613,7 @@ fn operations_that_the_generator_was_too_late_for_neither_pass_nor_fail_a_budget
             .verdict
     };
     assert_eq!(verdict("behind_schedule"), BudgetVerdict::Unknown);
+    assert_eq!(verdict("no_socket"), BudgetVerdict::Unknown);
     assert_eq!(verdict("in_flight_max"), BudgetVerdict::Fail);
 }
 

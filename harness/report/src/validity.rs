@@ -72,8 +72,11 @@ pub(crate) fn why_metrics_invalid(history: &History, load: &LoadSummary) -> Opti
     // Metrics count these as failures, so that they cannot hide an outage. But they are not the system's.
     let shed = load_operations(history).filter(|it| it.outcome == Outcome::Shed);
     let codes = shed.filter_map(|it| ErrorCode::of(it.error.as_deref()?));
-    if let count @ 1.. = codes.filter(|code| *code == ErrorCode::BehindSchedule).count() {
-        problems.push(format!("the generator fell behind and shed {count} operations"));
+    let own = codes.filter(|code| matches!(code, ErrorCode::BehindSchedule | ErrorCode::NoSocket));
+    if let count @ 1.. = own.count() {
+        problems.push(format!(
+            "the generator shed {count} operations for lack of time or sockets"
+        ));
     }
     problems.into_iter().next()
 }
