@@ -294,6 +294,40 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn request_discards_only_some_closed_connections() {
+        let pool = Pool::default();
+        pool.open(ADDRESS, 100, || async { Ok(Fake(false)) }).await.unwrap_err();
+        let leased = pool
+            .lease(ADDRESS, &Route::default(), || async { Ok(Fake(true)) })
+            .await;
+        assert!(leased.is_ok_and(|(connection, _)| connection.0));
+        assert_eq!(lock(&pool.node(ADDRESS).state).idle.len(), 100 - DISCARDS_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_requests_dial_once_the_rate_allows() {
+        let (clock, pool, mut requests) = (RunClock::start_virtual(), Arc::new(Pool::default()), JoinSet::new());
+        for number in 0..=DIAL_BURST + 50 {
+            if number == DIAL_BURST + 50 {
+                clock.sleep(Duration::from_millis(100)).await;
+            }
+            let pool = Arc::clone(&pool);
+            requests.spawn(async move {
+                let _held = pool
+                    .lease(ADDRESS, &Route::default(), || async { Ok(Fake(true)) })
+                    .await;
+                let leased_at = clock.now();
+                clock.sleep(Duration::from_secs(2)).await;
+                leased_at
+            });
+        }
+        assert_eq!(
+            requests.join_all().await.into_iter().max(),
+            Some(Nanos::from_millis(100))
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn opening_is_paced_and_reports_what_the_node_closed() {
         let (pool, clock) = (Pool::default(), RunClock::start_virtual());
         assert_eq!(pool.open(ADDRESS, 501, || async { Ok(Fake(true)) }).await, Ok(()));
