@@ -39,27 +39,6 @@ impl FromIterator<u64> for IdSet {
     }
 }
 
-/// Finds the index of an id in a list of strictly increasing ids.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct IdIndex(LookupMap<u64, (u32, u64)>);
-
-impl IdIndex {
-    pub(crate) fn new(increasing: impl Iterator<Item = u64>) -> Self {
-        let mut blocks = LookupMap::default();
-        for (index, (block, bit)) in (0..).zip(increasing.map(split)) {
-            blocks.entry(block).or_insert((index, 0)).1 |= bit;
-        }
-        Self(blocks)
-    }
-
-    #[inline]
-    pub(crate) fn get(&self, id: u64) -> Option<u32> {
-        let (block, bit) = split(id);
-        let (first, bits) = self.0.get(&block)?;
-        (bits & bit != 0).then(|| first + (bits & (bit - 1)).count_ones())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -75,10 +54,8 @@ mod tests {
             for id in ids {
                 prop_assert_eq!(set.insert(id), expected.insert(id));
             }
-            let index = IdIndex::new(expected.iter().copied());
             for id in (0..400).chain(u64::MAX - 100..=u64::MAX) {
                 prop_assert_eq!(set.contains(id), expected.contains(&id));
-                prop_assert_eq!(index.get(id).map(|it| it as usize), expected.iter().position(|it| *it == id));
             }
         }
     }

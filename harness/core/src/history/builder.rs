@@ -1,155 +1,448 @@
-//! Builds a [`History`] from events as they are read, so that they are never all in memory in their recorded form.
+//! Folds events into a [`History`] in one pass, during a run or from its file, and passes them on to an observer.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, mem, time::Duration};
 
 use super::{
-    Event, FaultEvent, HarnessEvent, Header, History, HostSample, Item, MigrationEvent, PhaseEvent, Phases, SystemView,
-    TraceIds, fault_windows,
-    interner::{Interner, Record},
+    Entry, Event, FaultEvent, Header, History, ID_SET, Input, MigrationChange, MigrationEvent, NodeStatus, Observed,
+    Operation, Outcome, Phase, PhaseEvent, Phases, ProcessChange, ReadBack, ReadItem, STATUS_DELAY_GAUGE,
+    SessionChange, SessionUpdate, Source, StoredRead, Subject, SystemView, TraceIds, extension, fault_windows,
     migrations,
+    queue::{Queue, Waiting},
 };
-use crate::base::{Nanos, spill};
+use crate::base::{Nanos, sort_nearly_sorted};
 
-/// A history of this many events takes up to about 200 MiB to analyze.
-const IN_MEMORY_EVENTS: u64 = 500_000;
-/// The environment variable that sets after how many events the analysis spills.
-pub const IN_MEMORY_VARIABLE: &str = "FIREDRILL_IN_MEMORY_EVENTS";
+/// Waiting events are passed on at multiples of this interval, in the events' own time.
+const ROUND: Duration = Duration::from_millis(100);
+/// An event may be recorded this much later than others of its time, and still be passed on in order.
+const REORDER: Duration = Duration::from_millis(500);
+/// Rows stay unpacked for this many rounds after their block's last change, so that checkers find them quickly.
+const IDLE_ROUNDS: u64 = 7;
+/// How much longer than the load's timeout a sighting waits for its write.
+const WRITE_GRACE: Duration = Duration::from_secs(10);
+const END: Nanos = Nanos(u64::MAX);
 
-/// Collects the events of a history, in any order.
-#[derive(Debug, Default)]
+/// Receives each [`Input`] with the history so far and the system that it concerns.
+pub type Observer<'a> = dyn FnMut(&History, &SystemView, &Input<'_>) + 'a;
+
+/// The state of the one-pass analysis. Events must come in the order recorded.
+#[derive(Debug)]
 pub struct HistoryBuilder {
-    interner: Interner,
-    systems: BTreeMap<String, SystemBuilder>,
+    history: History,
+    feeds: BTreeMap<String, Feed>,
     phases: Vec<PhaseEvent>,
     faults: Vec<FaultEvent>,
     migrations: Vec<MigrationEvent>,
-    harness: Vec<HarnessEvent>,
-    host: Vec<HostSample>,
-    ended: Nanos,
-    events: u64,
-    /// After how many events to spill, and where.
-    spill: Option<(u64, PathBuf)>,
+    /// Whether those three have changed since the history's timeline was derived.
+    is_stale: bool,
+    has_restore: bool,
+    next_round: Nanos,
+    patience: Duration,
 }
 
+/// What the observer has yet to see of one system.
 #[derive(Debug, Default)]
-struct SystemBuilder {
-    view: SystemView,
-    /// One per attempt of a write.
-    writes: Vec<Item>,
+struct Feed {
+    queue: Queue,
+    /// How many status samples and process events it has seen.
+    observed: usize,
+    processes: usize,
 }
 
 impl HistoryBuilder {
-    /// Creates a builder that makes its thread [`spill`] to `dir` once the history is long. The thread keeps spilling
-    /// afterwards, for the rest of the analysis.
+    /// Creates the state of a run without events.
     #[must_use]
-    pub fn spilling_to(dir: &Path) -> Self {
-        spill::set_active(false);
-        let limit = std::env::var(IN_MEMORY_VARIABLE).ok().and_then(|it| it.parse().ok());
-        Self {
-            spill: Some((limit.unwrap_or(IN_MEMORY_EVENTS), dir.to_owned())),
-            ..Self::default()
-        }
-    }
-
-    /// Adds an event.
-    pub fn add(&mut self, event: Event) {
-        let record = self.interner.convert(event);
-        self.push(record);
-    }
-
-    pub(super) fn push(&mut self, record: Record) {
-        if let Some((_, dir)) = self.spill.take_if(|(limit, _)| self.events >= *limit) {
-            spill::start(&dir);
-        }
-        self.events += 1;
-        self.ended = self.ended.max(match &record {
-            Record::Attempt { attempt, .. } => attempt.done,
-            Record::Arrival(_, arrival) => arrival.at,
-            Record::Session(_, update) => update.at,
-            Record::Other(event) => event.at(),
-        });
-        match record {
-            Record::Attempt {
-                system,
-                attempt,
-                write,
-                groups,
-            } => {
-                let SystemBuilder { view, writes } = self.system(&system);
-                if let Some(groups) = groups {
-                    view.session_groups.entry(attempt.session).or_default().extend(groups);
-                }
-                writes.extend(write);
-                view.attempts.push(attempt);
-            }
-            Record::Arrival(system, arrival) => self.system(&system).view.delivered.push(arrival),
-            Record::Session(system, update) => self.system(&system).view.sessions.push(update),
-            Record::Other(event) => self.push_event(*event),
-        }
-    }
-
-    fn push_event(&mut self, event: Event) {
-        match event {
-            Event::Phase(e) => self.phases.push(e),
-            Event::Fault(e) => self.faults.push(e),
-            Event::Migration(e) => self.migrations.push(e),
-            Event::Harness(e) => self.harness.push(e),
-            Event::Host(e) => self.host.push(e),
-            Event::Op(_) | Event::Delivered(_) | Event::Session(_) => unreachable!("the interner converts these"),
-            Event::Observed(e) => self.system(&e.system).view.observed.push(e),
-            Event::Read(e) => self.system(&e.system).view.reads.push(e),
-            Event::HealthCheck(e) => self.system(&e.system).view.health_checks.push(e),
-            Event::Notification(e) => self.system(&e.system).view.notifications.push(e),
-            Event::Custom(e) => self.system(e.system()).view.custom.push(e),
-            Event::Process(e) => self.system(&e.system).view.processes.push(e),
-        }
-    }
-
-    /// Returns the time of the latest event so far.
-    #[must_use]
-    pub const fn ended(&self) -> Nanos {
-        self.ended
-    }
-
-    /// Builds the indexes, in O(n log n) time.
-    #[must_use]
-    pub fn build(mut self, header: Header) -> History {
-        for planned in &header.plan.systems {
-            let view = &mut self.system(&planned.name).view;
-            (view.kind, view.guarantee) = (planned.kind.clone(), planned.guarantee);
-        }
-        self.faults.sort_by_key(|e| e.at);
-        self.migrations.sort_by_key(|e| e.at);
-        self.harness.sort_by_key(|e| e.at);
-        self.host.sort_by_key(|e| e.at);
-        let index = |(name, SystemBuilder { mut view, writes })| {
-            view.index(writes);
-            (name, view)
+    pub fn new(header: Header) -> Self {
+        let timeout = header.plan.loads.iter().map(|it| it.timeout_ms).max();
+        let planned = header.plan.systems.clone();
+        let mut builder = Self {
+            history: History {
+                trace_ids: TraceIds::of(&header),
+                header,
+                latency_margin: Duration::ZERO,
+                phases: Phases::default(),
+                faults: Vec::new(),
+                migrations: Vec::new(),
+                harness: Vec::new(),
+                host: Vec::new(),
+                systems: BTreeMap::new(),
+                ended: Nanos(0),
+            },
+            feeds: BTreeMap::new(),
+            phases: Vec::new(),
+            faults: Vec::new(),
+            migrations: Vec::new(),
+            is_stale: false,
+            has_restore: false,
+            next_round: Nanos(0),
+            patience: Duration::from_millis(timeout.unwrap_or(0)).saturating_add(WRITE_GRACE),
         };
-        History {
-            trace_ids: TraceIds::of(&header),
-            header,
-            latency_margin: Duration::ZERO,
-            phases: Phases::new(&self.phases),
-            faults: fault_windows(&self.faults),
-            migrations: migrations(&self.migrations),
-            harness: self.harness,
-            host: self.host,
-            systems: self.systems.into_iter().map(index).collect(),
-            ended: self.ended,
+        for planned in planned {
+            let (system, _) = builder.system(&planned.name);
+            (system.kind, system.guarantee) = (planned.kind, planned.guarantee);
+        }
+        builder
+    }
+
+    /// Builds a finished history from events in any order.
+    pub fn fold(header: Header, mut events: Vec<Event>, observer: &mut Observer<'_>) -> History {
+        events.sort_by_key(Event::at);
+        let mut builder = Self::new(header);
+        for event in events {
+            builder.add(&event, observer);
+        }
+        builder.finish(observer)
+    }
+
+    fn system(&mut self, name: &str) -> (&mut SystemView, &mut Feed) {
+        if !self.feeds.contains_key(name) {
+            let system = SystemView {
+                name: name.to_owned(),
+                kind: "unknown".to_owned(),
+                ..SystemView::default()
+            };
+            self.history.systems.insert(name.to_owned(), system);
+            self.feeds.insert(name.to_owned(), Feed::default());
+        }
+        self.history
+            .systems
+            .get_mut(name)
+            .zip(self.feeds.get_mut(name))
+            .expect("inserted above")
+    }
+
+    /// Adds the next event.
+    pub fn add(&mut self, event: &Event, observer: &mut Observer<'_>) {
+        let at = event.at();
+        self.history.ended = self.history.ended.max(at);
+        match event {
+            Event::Op(event) => self.add_attempt(event, observer),
+            Event::Delivered(event) => {
+                let (system, feed) = self.system(&event.system);
+                let found = ReadItem {
+                    position: event.position,
+                    author: event.author,
+                    item: event.item,
+                    hash: event.hash,
+                };
+                let entry = Entry {
+                    connection: event.connection,
+                    incarnation: event.incarnation,
+                    sequence: event.sequence,
+                    repeated_on_wire: event.repeated_on_wire,
+                    item: event.item,
+                };
+                feed.queue
+                    .push(at, Waiting::Arrival(found, entry, system.add_arrival(event)));
+            }
+            Event::Notification(event) => {
+                let (system, feed) = self.system(&event.system);
+                let device = system.add_device(event.user, event.device, event.session).index;
+                feed.queue
+                    .push(at, Waiting::Notification(device, Box::new(event.clone())));
+                system.notifications.push(event.clone());
+            }
+            Event::Session(event) => {
+                let (system, feed) = self.system(&event.system);
+                let (session, user, device, change) = (event.session, event.user, event.device, event.change.clone());
+                let known = system.add_device(user, device, session);
+                if matches!(change, SessionChange::Connected { .. }) {
+                    known.registered = Some(known.registered.map_or(at, |earlier| earlier.min(at)));
+                }
+                feed.queue.push(at, Waiting::Session(known.index, change.clone()));
+                if !matches!(change, SessionChange::Current { .. }) {
+                    system.sessions.push(SessionUpdate {
+                        at,
+                        session,
+                        user,
+                        device,
+                        change,
+                    });
+                }
+            }
+            Event::Read(read) => self.add_read(read, observer),
+            Event::Custom(event) => {
+                let (system, _) = self.system(event.system());
+                system.custom.push(event.clone());
+                if let Some(read) = event.client_read() {
+                    let (log, source) = (
+                        system.names.intern(read.log).id(),
+                        Source::ClientRead(read.user, read.device),
+                    );
+                    let entries = &mut read.items.iter().map(|found| (found, source));
+                    self.add_sightings(event.system(), at, log, entries, observer);
+                }
+            }
+            Event::Observed(event) => self.system(&event.system).0.observed.push(without_gauges(event)),
+            Event::Process(event) => self.system(&event.system).0.processes.push(event.clone()),
+            Event::HealthCheck(event) => self.system(&event.system).0.health_checks.push(event.clone()),
+            Event::Host(event) => self.history.host.push(event.clone()),
+            Event::Harness(event) => {
+                for feed in self.feeds.values_mut() {
+                    feed.queue.push(at, Waiting::Harness(event.kind));
+                }
+                self.history.harness.push(event.clone());
+            }
+            Event::Phase(event) => self.phases.push(event.clone()),
+            Event::Fault(event) => self.faults.push(event.clone()),
+            Event::Migration(event) => {
+                self.has_restore |= matches!(event.change, MigrationChange::BeginsFrom { .. });
+                self.migrations.push(event.clone());
+            }
+        }
+        match event {
+            Event::Phase(_) | Event::Fault(_) | Event::Migration(_) => self.is_stale = true,
+            // Only events that are recorded as they happen show what time it is.
+            Event::Op(_) | Event::Delivered(_) | Event::Observed(_) | Event::Host(_) => self.advance(at, observer),
+            _ => {}
         }
     }
 
-    fn system(&mut self, name: &str) -> &mut SystemBuilder {
-        if !self.systems.contains_key(name) {
-            let mut new = SystemBuilder::default();
-            (new.view.name, new.view.kind) = (name.to_owned(), "unknown".to_owned());
-            self.systems.insert(name.to_owned(), new);
+    fn add_attempt(&mut self, event: &Operation, observer: &mut Observer<'_>) {
+        let (system, feed) = self.system(&event.system);
+        match event.subject {
+            Subject::Item { item, .. } if feed.queue.abandoned.contains(item) => {
+                system.late_write.get_or_insert(item);
+            }
+            Subject::Device { user, device, .. } => {
+                let known = system.add_device(user, device, event.session);
+                if event.outcome == Outcome::Ok {
+                    known.registered = Some(known.registered.map_or(event.done, |earlier| earlier.min(event.done)));
+                }
+            }
+            _ => {}
         }
-        self.systems.get_mut(name).expect("inserted above")
+        let (row, previous) = system.add_attempt(event);
+        let system = &self.history.systems[&event.system];
+        let write = system.item_of(&row);
+        observer(
+            &self.history,
+            system,
+            &Input::Attempt {
+                event,
+                write: write.as_ref(),
+                previous,
+            },
+        );
+    }
+
+    fn add_read(&mut self, read: &ReadBack, observer: &mut Observer<'_>) {
+        let stored = StoredRead::new(read, self.system(&read.system).0.names.intern(&read.log).clone());
+        let (began, is_full) = (read.began, stored.is_full());
+        let sources = stored.items().map(|it| Source::Read {
+            began,
+            is_full,
+            is_repeat: it.is_repeat,
+        });
+        self.add_sightings(
+            &read.system,
+            read.ended,
+            stored.log.id(),
+            &mut read.items.iter().zip(sources),
+            observer,
+        );
+        self.system(&read.system).0.reads.push(stored);
+    }
+
+    /// A final read is too large to queue, so only the entries whose write is still open wait.
+    fn add_sightings(
+        &mut self,
+        name: &str,
+        at: Nanos,
+        log: u32,
+        entries: &mut dyn Iterator<Item = (&ReadItem, Source<'static>)>,
+        observer: &mut Observer<'_>,
+    ) {
+        let (system, mut news) = (&self.history.systems[name], Vec::new());
+        for (found, source) in entries {
+            let write = found.item.and_then(|item| system.operations.write(item));
+            let sighting = system.sighting(at, found, log, write.as_ref(), source);
+            let is_known = sighting
+                .write
+                .is_some_and(|it| it.acked.is_some() && it.answered.is_some());
+            news.extend(found.item.filter(|_| !is_known).map(|item| (item, found.position)));
+            if found.item.is_none()
+                || (write.is_some_and(|it| it.is_settled) && sighting.write.is_some_and(|it| it.acked.is_some()))
+            {
+                observer(&self.history, system, &Input::Sighting(&sighting));
+            } else if let Some(feed) = self.feeds.get_mut(name) {
+                feed.queue.push(at, Waiting::Read(found.clone(), log, source));
+            }
+        }
+        let first_reads = &mut self.system(name).0.evidence.first_reads;
+        for (item, position) in news {
+            let first = first_reads.entry((item, log)).or_insert((at, position));
+            *first = (*first).min((at, position));
+        }
+    }
+
+    /// Tells the builder that it is `now`, so that it passes on the events that have waited long enough.
+    #[inline]
+    pub fn advance(&mut self, now: Nanos, observer: &mut Observer<'_>) {
+        if now >= self.next_round {
+            let round = Nanos(now.0 - now.0 % Nanos::from_duration(ROUND).0);
+            self.next_round = round.plus(ROUND);
+            self.release(round.minus(REORDER), IDLE_ROUNDS, observer);
+        }
+    }
+
+    fn release(&mut self, until: Nanos, idle_rounds: u64, observer: &mut Observer<'_>) {
+        let mut has_exit = false;
+        for (system, feed) in self.history.systems.values_mut().zip(self.feeds.values()) {
+            sort_nearly_sorted(&mut system.observed[feed.observed..], |it| it.at);
+            let processes = &mut system.processes[feed.processes..];
+            processes.sort_by_key(|it| it.at);
+            has_exit |= processes
+                .iter()
+                .any(|it| matches!(it.change, ProcessChange::Ended { asked_for: false, .. }));
+        }
+        // Deriving the timeline takes time for every fault so far, and observers need it only to explain these two.
+        if has_exit || self.has_restore {
+            self.derive_timeline();
+        }
+        let history = &self.history;
+        for (system, feed) in history.systems.values().zip(self.feeds.values_mut()) {
+            let each = &mut |input: &Input<'_>| observer(history, system, input);
+            for process in system.processes[feed.processes..]
+                .iter()
+                .take_while(|it| it.at <= until)
+            {
+                each(&Input::Process(process));
+                feed.processes += 1;
+            }
+            for observed in system.observed[feed.observed..].iter().take_while(|it| it.at <= until) {
+                each(&Input::Observed(observed));
+                feed.observed += 1;
+            }
+            feed.queue.release(system, until, self.patience, each);
+        }
+        for system in self.history.systems.values_mut() {
+            system.operations.pack_idle(idle_rounds);
+            system.arrivals.rows.pack_idle(idle_rounds);
+        }
+    }
+
+    fn derive_timeline(&mut self) {
+        if mem::take(&mut self.is_stale) {
+            self.faults.sort_by_key(|it| it.at);
+            self.migrations.sort_by_key(|it| it.at);
+            self.history.phases = Phases::new(&self.phases);
+            self.history.faults = fault_windows(&self.faults);
+            self.history.migrations = migrations(&self.migrations);
+        }
+    }
+
+    /// Sorts the lists. Of those that the observer follows, only the parts before and after its place are sorted.
+    fn sort_lists(&mut self) {
+        self.history.harness.sort_by_key(|it| it.at);
+        self.history.host.sort_by_key(|it| it.at);
+        for (system, feed) in self.history.systems.values_mut().zip(self.feeds.values()) {
+            sort_nearly_sorted(&mut system.notifications, |it| (it.at, it.sequence));
+            sort_nearly_sorted(&mut system.custom, |it| (it.began(), it.at()));
+            sort_nearly_sorted(&mut system.sessions, |it| it.at);
+            system.reads.sort_by_key(|it| (it.began, it.ended));
+            for part in <[_; 2]>::from(system.observed.split_at_mut(feed.observed)) {
+                sort_nearly_sorted(part, |it| it.at);
+            }
+            for part in <[_; 2]>::from(system.processes.split_at_mut(feed.processes)) {
+                part.sort_by_key(|it| it.at);
+            }
+        }
+    }
+
+    /// Returns the history so far, as if the load had ended at `load_end`, or else with the last event. It has
+    /// everything that metrics need, but nothing that depends on the final reads.
+    pub fn so_far(&mut self, load_end: Option<Nanos>) -> &History {
+        self.derive_timeline();
+        self.sort_lists();
+        if let Some(at) = load_end {
+            let drain = PhaseEvent::new(at, Phase::Drain);
+            // A phase that began after that time would otherwise replace the drain.
+            let earlier = self.phases.iter().filter(|it| it.at <= at).cloned();
+            self.history.phases = Phases::new(&Vec::from_iter(earlier.chain([drain])));
+            self.is_stale = true;
+        }
+        &self.history
+    }
+
+    /// Passes on the remaining events, then the final reads, and returns the finished history.
+    pub fn finish(mut self, observer: &mut Observer<'_>) -> History {
+        self.derive_timeline();
+        self.sort_lists();
+        for system in self.history.systems.values_mut() {
+            system.evidence.late_acks = system.find_late_acks();
+        }
+        self.release(END, 0, observer);
+        self.sort_lists();
+        for name in self.feeds.keys() {
+            replay_final_reads(&mut self.history, name, observer);
+        }
+        for system in self.history.systems.values_mut() {
+            extension::all().iter().for_each(|it| it.finish(system));
+            system.run_audit();
+        }
+        self.history
+    }
+}
+
+/// Passes on the entries of the final reads, and notes which items they hold and where.
+fn replay_final_reads(history: &mut History, name: &str, observer: &mut Observer<'_>) {
+    let system = &history.systems[name];
+    let mut evidence = super::reads::ReadEvidence::default();
+    for (order, read) in (system.streams.len()..).zip(system.final_reads().into_values()) {
+        for found in read.items() {
+            let Some(item) = found.item else { continue };
+            let entry = ReadItem {
+                position: found.position,
+                author: found.author,
+                item: found.item,
+                hash: 0,
+            };
+            let source = Source::Read {
+                began: read.began,
+                is_full: true,
+                is_repeat: found.is_repeat,
+            };
+            let mut sighting = system.sighting(
+                read.ended,
+                &entry,
+                read.log.id(),
+                system.operations.write(item).as_ref(),
+                source,
+            );
+            match sighting.write.as_ref().filter(|it| *it.log == read.log) {
+                Some(write) if evidence.stored.insert(item) && write.position != Some(found.position) => {
+                    evidence.positions.insert(item, found.position);
+                }
+                Some(_) => {}
+                None => drop(evidence.misplaced.insert((item, read.log.id()))),
+            }
+            sighting.order = (!found.is_repeat && read.log != ID_SET).then_some(order);
+            observer(history, system, &Input::Stored(&sighting));
+        }
+    }
+    if let Some(known) = history.systems.get_mut(name).map(|it| &mut it.evidence) {
+        (known.stored, known.misplaced, known.positions) = (evidence.stored, evidence.misplaced, evidence.positions);
+    }
+}
+
+fn without_gauges(event: &Observed) -> Observed {
+    let status = event.status.as_ref().map(|it| NodeStatus {
+        groups: it.groups.clone(),
+        backlog: it.backlog,
+        placement: it.placement.clone(),
+        release: it.release.clone(),
+        gauges: it
+            .gauges
+            .get(STATUS_DELAY_GAUGE)
+            .map(|ms| (STATUS_DELAY_GAUGE.to_owned(), *ms))
+            .into_iter()
+            .collect(),
+    });
+    Observed {
+        at: event.at,
+        requested: event.requested,
+        system: event.system.clone(),
+        node: event.node.clone(),
+        status,
     }
 }

@@ -17,9 +17,9 @@ pub trait HistoryExtension: Sync {
         &[]
     }
 
-    /// Completes the index of a system of any kind, for example with the recipients of its items. Called after items
-    /// and their positions are known, and before the expected deliveries are derived.
-    fn index(&self, _system: &mut SystemView) {}
+    /// Completes the state of a system of any kind, for example with [`SystemView::group_members`]. Called once, after
+    /// the last event and before the deliveries are audited.
+    fn finish(&self, _system: &mut SystemView) {}
 }
 
 /// Registers a [`HistoryExtension`]. The argument must be a constant expression.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CommitStatus, CustomEvent, SystemView};
+use super::{CustomEvent, SystemView};
 use crate::base::{LookupMap, Nanos};
 
 /// A write was acknowledged after its attempt had timed out. Metrics still count the attempt as unknown, but the data
@@ -30,23 +30,15 @@ impl CustomEvent for LateAck {
 crate::register_payload!(LateAck as CustomEvent, "late_ack");
 
 impl SystemView {
-    pub(super) fn index_late_acks(&mut self) {
+    /// Returns the time of each late acknowledgement that the final reads must reflect, by item.
+    pub(super) fn find_late_acks(&self) -> LookupMap<u64, Nanos> {
         let reads = self.final_reads();
         // A read need not see a write that is acknowledged while it runs.
         let precedes_read = |ack: &&LateAck| {
-            let read = self.items.get(&ack.item).and_then(|item| reads.get(item.log.as_str()));
+            let read = self.item(ack.item).and_then(|item| reads.get(item.log.as_str()));
             read.is_none_or(|read| ack.at <= read.began)
         };
         let acks = self.events::<LateAck>().filter(precedes_read);
-        let acks: LookupMap<u64, Nanos> = acks.map(|ack| (ack.item, ack.at)).collect();
-        if acks.is_empty() {
-            return;
-        }
-        for item in self.items.values_mut() {
-            if let Some(at) = acks.get(&item.item) {
-                item.acked.get_or_insert(*at);
-                item.commit_status = CommitStatus::Committed;
-            }
-        }
+        acks.map(|ack| (ack.item, ack.at)).collect()
     }
 }

@@ -1,10 +1,12 @@
 //! The history: an append-only log of everything that happened in a run, on one clock.
 //!
 //! Recovery metrics and checks are pure functions of the history, so a run directory can be analyzed again on its own.
-//! A [`Recorder`] writes events during a run, and [`read`] loads them afterwards. [`History`] is the indexed form.
+//! A [`Recorder`] writes events during a run, and [`read`] loads them afterwards. A [`HistoryBuilder`] folds them into a
+//! [`History`], during the run or from the file, and passes them on to the checkers.
 //!
 //! An extension adds its own events with [`register_payload!`], and interprets them with a [`HistoryExtension`].
 
+mod audit;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod build;
@@ -21,24 +23,24 @@ mod fields;
 #[doc(hidden)]
 pub mod fixture;
 mod host;
-mod index;
-mod interner;
+mod input;
 mod items;
 mod late_ack;
 mod migration;
 mod name;
 mod nodes;
 mod open_enum;
+mod operations;
 mod placement;
 mod pods;
+mod queue;
 mod reader;
 mod reads;
 mod recorder;
-mod rows;
-mod stream;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod synthetic;
+mod table;
 #[cfg(test)]
 mod tests;
 mod thresholds;
@@ -51,18 +53,20 @@ pub use crate::{
     base::{Class, ClassInfo, Trigger},
     plan::Guarantee,
 };
-pub use builder::{HistoryBuilder, IN_MEMORY_VARIABLE};
+pub use audit::Totals;
+pub use builder::{HistoryBuilder, Observer};
 pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };
-pub use deliveries::{Deliveries, Delivery};
+pub use deliveries::{Arrival, Delivery, Device, Stream};
 pub use driver::{CONSUMER, ConsumerDrained, DriverDelay};
 pub use error_code::ErrorCode;
 pub use event::*;
 pub use extension::{HistoryExtension, RegisteredExtension, is_application_error};
 pub use fault_effects::{DiskPowerLoss, DiskRecovery, FaultEffects, FaultScope, NodeUnreachable, Unreachable};
 pub use host::HostSample;
-pub use items::{CommitStatus, Item, Items, LogicalOp};
+pub use input::{DeviceEvent, Entry, Input, Sighting, Source};
+pub use items::{Attempt, AttemptLabels, AttemptSubject, CommitStatus, Item, LogicalOp};
 pub use late_ack::LateAck;
 pub use migration::{
     Migration, MigrationChange, MigrationEnd, MigrationEvent, MigrationMove, MigrationPhase, ProgressCounts, migrations,
@@ -72,14 +76,13 @@ pub use nodes::{NodeResult, NodeState, RequestCounts, node_results};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
 pub use pods::{ClockError, PodRestart};
 pub use reader::{
-    FormatError, HistoryError, ReadLimits, Reader, RecordedHistory, fuzz_read, read, read_each, read_from, read_indexed,
+    FormatError, HistoryError, ReadLimits, Reader, RecordedHistory, fuzz_read, read, read_each, read_from,
 };
+pub use reads::{Found, StoredRead};
 pub use recorder::{Recorder, RecorderLimits, Subscription};
-pub use rows::{Arrival, ArrivalLabels, Attempt, AttemptLabels, AttemptSubject, SessionUpdate};
-pub use stream::{DeviceEvent, Entry};
 pub use thresholds::{min_recovered_sessions, p99_max_ms};
 pub use trace_context::{TraceContext, TraceIds};
-pub use view::{Device, History, SystemView};
+pub use view::{History, SessionUpdate, SystemView};
 pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
 
 pub use crate::{register_history_extension, register_payload};

@@ -9,23 +9,30 @@ use std::{
     sync::Arc,
 };
 
+use super::table::narrow;
 use crate::base::LookupSet;
 
 /// An immutable string of the size of a pointer, such as the name of a log, shard or node. It compares like a `str`.
 #[derive(Clone, Default, Eq)]
-pub struct Name(Arc<Box<str>>);
+pub struct Name(Arc<(u32, Box<str>)>);
 
 impl Name {
+    /// Returns its number among the names of its system's history, from 0. A name made from a `str` has the number 0.
+    #[must_use]
+    pub fn id(&self) -> u32 {
+        self.0.0
+    }
+
     /// Returns the text.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.0
+        &self.0.1
     }
 }
 
 impl From<&str> for Name {
     fn from(text: &str) -> Self {
-        Self(Arc::new(text.into()))
+        Self(Arc::new((0, text.into())))
     }
 }
 
@@ -33,7 +40,7 @@ impl Deref for Name {
     type Target = str;
 
     fn deref(&self) -> &str {
-        &self.0
+        &self.0.1
     }
 }
 
@@ -45,7 +52,7 @@ impl Borrow<str> for Name {
 
 impl PartialEq for Name {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.0 == other.0
+        Arc::ptr_eq(&self.0, &other.0) || self.0.1 == other.0.1
     }
 }
 
@@ -71,7 +78,7 @@ impl Ord for Name {
     fn cmp(&self, other: &Self) -> Ordering {
         match Arc::ptr_eq(&self.0, &other.0) {
             true => Ordering::Equal,
-            false => self.0.cmp(&other.0),
+            false => self.0.1.cmp(&other.0.1),
         }
     }
 }
@@ -100,15 +107,31 @@ impl fmt::Debug for Name {
     }
 }
 
-/// Returns the entry of `known` that equals `value`, after adding it with `share` if there is none.
-pub(super) fn intern<T, Q>(known: &mut LookupSet<T>, value: &Q, share: impl FnOnce(&Q) -> T) -> T
-where
-    T: Borrow<Q> + Clone + Eq + Hash,
-    Q: Eq + Hash + ?Sized,
-{
-    known.get(value).cloned().unwrap_or_else(|| {
-        let shared = share(value);
-        known.insert(shared.clone());
-        shared
-    })
+/// The names of one system, by number.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Names {
+    all: Vec<Name>,
+    by_text: LookupSet<Name>,
+}
+
+impl Names {
+    /// Returns the name with this text, after adding it if it is new.
+    pub(super) fn intern(&mut self, text: &str) -> &Name {
+        let id = self.find(text).map(Name::id).unwrap_or_else(|| {
+            let name = Name(Arc::new((narrow(self.all.len()), text.into())));
+            self.by_text.insert(name.clone());
+            self.all.push(name.clone());
+            name.id()
+        });
+        self.at(id)
+    }
+
+    pub(super) fn find(&self, text: &str) -> Option<&Name> {
+        self.by_text.get(text)
+    }
+
+    #[inline]
+    pub(super) fn at(&self, id: u32) -> &Name {
+        &self.all[id as usize]
+    }
 }

@@ -242,8 +242,16 @@ impl History {
 }
 
 fn requests_by_node(system: &SystemView) -> BTreeMap<&str, Vec<Request<'_>>> {
-    let attempts = system.attempts.iter();
-    let attempts = attempts.filter_map(|it| Some((it.node.as_deref()?, it.sent, it.done, it.error.as_deref(), false)));
+    let attempts = system.attempts();
+    let attempts = attempts.filter_map(|it| {
+        Some((
+            it.labels.node.as_deref()?,
+            it.sent,
+            it.done,
+            it.labels.error.as_deref(),
+            false,
+        ))
+    });
     let checks = system.health_checks.iter();
     let checks = checks.map(|it| (it.node.as_str(), it.sent, it.done, it.error.as_deref(), true));
     let mut nodes: BTreeMap<&str, Vec<Request<'_>>> = BTreeMap::new();

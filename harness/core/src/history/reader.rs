@@ -14,11 +14,11 @@ use std::{
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{
-    Event, FORMAT, Header, History, HistoryBuilder,
-    interner::Interner,
+    Event, FORMAT, Header,
     writer::{CLOSING_PREFIX, closing_record},
 };
-use crate::base::spill;
+
+type Interner = ();
 
 /// Records are parsed in blocks of about this many bytes.
 const BLOCK_BYTES: usize = 128 << 10;
@@ -127,20 +127,6 @@ pub fn read_each(path: &Path, each: &mut dyn FnMut(Event)) -> Result<(Header, Op
     read_file(path, |file| stream(file, ReadLimits::default(), |_, event| event, each))
 }
 
-/// Reads and indexes the history at `path`. Also returns where the file was truncated, if it was. A long history
-/// makes this thread spill, see [`HistoryBuilder::spilling_to`].
-///
-/// # Errors
-/// Same as [`read`].
-pub fn read_indexed(path: &Path) -> Result<(History, Option<String>), HistoryError> {
-    let mut builder = HistoryBuilder::spilling_to(path.parent().unwrap_or(path));
-    let push = &mut |record| builder.push(record);
-    let (header, torn) = read_file(path, |file| {
-        stream(file, ReadLimits::default(), Interner::convert, push)
-    })?;
-    Ok((builder.build(header), torn))
-}
-
 /// A history file whose header has been read. Nothing in it is verified until it has been read to its end.
 pub struct Reader {
     path: PathBuf,
@@ -229,7 +215,6 @@ struct Block {
 impl Block {
     /// Returns the events up to the first invalid record, and that record's error.
     fn parse<T>(&self, mut convert: impl FnMut(Event) -> T) -> (Vec<T>, Option<FormatError>) {
-        spill::set_active(self.spills);
         let (mut events, mut start) = (Vec::with_capacity(self.ends.len()), 0);
         // Validating the block at once is faster than validating each string in it.
         let text = std::str::from_utf8(&self.text);
@@ -285,7 +270,7 @@ fn try_stream<T: Send, B>(
         loop {
             while end.is_none() && sent < received + 2 * parsers {
                 let mut block = Block {
-                    spills: spill::is_active(),
+                    spills: false,
                     ..Block::default()
                 };
                 end = lines.fill(&mut block);

@@ -1,99 +1,125 @@
-//! Iterates over what the harness's own reads found.
+//! What the harness's own reads found.
 
 use std::{collections::BTreeMap, ptr};
 
-use super::{ReadBack, ReadItem, SystemView};
+use super::{Custom, CustomChange, Name, ReadBack, SystemView, table::Packed};
+use crate::base::{IdSet, LookupMap, LookupSet, Nanos};
 
-/// Reads are interleaved in chunks of this many items.
-const CHUNK_ITEMS: usize = 64;
-/// Chunks whose ids differ by less than this are close enough in memory, and need not be interleaved.
-const NEARBY_IDS: u64 = 1 << 14;
+/// The number of entries that are packed together.
+const CHUNK: usize = 1024;
+
+/// A [`ReadBack`] in packed form, which documents the fields. Hashes are checked as it arrives, and not kept.
+#[derive(Clone, Debug)]
+#[expect(missing_docs, reason = "the event documents the fields")]
+pub struct StoredRead {
+    pub began: Nanos,
+    pub ended: Nanos,
+    pub log: Name,
+    pub complete: bool,
+    pub after: Option<u64>,
+    pub changes: Vec<Custom<dyn CustomChange>>,
+    chunks: Vec<Packed<4>>,
+}
+
+/// An entry of a [`StoredRead`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Found {
+    /// Position in the log.
+    pub position: u64,
+    /// The author reported by the service.
+    pub author: u64,
+    /// The item id found in the body, or `None` if the body was unreadable.
+    pub item: Option<u64>,
+    /// Whether an earlier entry of the read has the same item.
+    pub is_repeat: bool,
+}
+
+impl StoredRead {
+    pub(super) fn new(read: &ReadBack, log: Name) -> Self {
+        let mut seen = IdSet::default();
+        let chunks = read.items.chunks(CHUNK).map(|chunk| {
+            let rows = chunk.iter().map(|it| {
+                let kind = it.item.map_or(0, |item| 2 - u64::from(seen.insert(item)));
+                [it.position, it.author, it.item.unwrap_or(0), kind]
+            });
+            Packed::new(&rows.collect::<Vec<_>>())
+        });
+        Self {
+            began: read.began,
+            ended: read.ended,
+            log,
+            complete: read.complete,
+            after: read.after,
+            changes: read.changes.clone(),
+            chunks: chunks.collect(),
+        }
+    }
+
+    /// Returns the entries, in log order.
+    pub fn items(&self) -> impl DoubleEndedIterator<Item = Found> + Clone {
+        self.chunks
+            .iter()
+            .flat_map(Packed::rows)
+            .map(|[position, author, item, kind]| Found {
+                position,
+                author,
+                item: (kind > 0).then_some(item),
+                is_repeat: kind == 2,
+            })
+    }
+
+    /// Returns the item ids in log order, each once.
+    pub fn ids(&self) -> impl DoubleEndedIterator<Item = u64> + Clone {
+        self.items().filter(|it| !it.is_repeat).filter_map(|it| it.item)
+    }
+
+    /// Returns whether it covers the whole log.
+    #[must_use]
+    pub const fn is_full(&self) -> bool {
+        self.complete && self.after.is_none()
+    }
+}
+
+/// What reads and late responses add to the knowledge about items.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ReadEvidence {
+    /// The time and position of the first read of an item in a log, unless a response had already settled both.
+    pub(super) first_reads: LookupMap<(u64, u32), (Nanos, u64)>,
+    /// The positions in the final reads that no response reported.
+    pub(super) positions: LookupMap<u64, u64>,
+    pub(super) late_acks: LookupMap<u64, Nanos>,
+    /// The items that are in the final read of their own log.
+    pub(super) stored: IdSet,
+    /// The other ids in the final reads, each with its log.
+    pub(super) misplaced: LookupSet<(u64, u32)>,
+}
 
 impl SystemView {
     /// Returns the last complete full read of each log.
     #[must_use]
-    pub fn final_reads(&self) -> BTreeMap<&str, &ReadBack> {
-        self.reads
-            .iter()
-            .filter(|r| r.complete && r.after.is_none())
-            .map(|r| (r.log.as_str(), r))
-            .collect()
-    }
-
-    /// Returns the contents of all final reads, in chunks. Each read keeps its order, but the reads are interleaved by
-    /// item id. Looking up the items then passes over [`SystemView::items`] once, instead of once per log.
-    pub fn final_read_chunks(&self) -> impl Iterator<Item = (&ReadBack, &[ReadItem])> {
-        let mut chunks = Vec::new();
-        for read in self.final_reads().into_values() {
-            let mut reached = 0;
-            for chunk in read.items.chunks(CHUNK_ITEMS) {
-                // The lowest id, so that a few invented ones do not delay the rest of the read.
-                let lowest = chunk.iter().filter_map(|it| it.item).min();
-                reached = lowest.unwrap_or(0).max(reached);
-                chunks.push((reached / NEARBY_IDS, read, chunk));
-            }
-        }
-        chunks.sort_by_key(|it| it.0);
-        chunks.into_iter().map(|(_, read, chunk)| (read, chunk))
+    pub fn final_reads(&self) -> BTreeMap<&str, &StoredRead> {
+        let full = self.reads.iter().filter(|read| read.is_full());
+        full.map(|read| (read.log.as_str(), read)).collect()
     }
 
     /// Returns the incremental, incomplete and superseded reads, by start time.
-    pub fn other_reads(&self) -> impl Iterator<Item = &ReadBack> {
+    pub fn other_reads(&self) -> impl Iterator<Item = &StoredRead> {
         let finals = self.final_reads();
-        let is_final = move |read: &ReadBack| finals.get(read.log.as_str()).is_some_and(|it| ptr::eq(*it, read));
+        let is_final = move |read: &StoredRead| finals.get(read.log.as_str()).is_some_and(|it| ptr::eq(*it, read));
         self.reads.iter().filter(move |read| !is_final(read))
     }
 
-    /// Returns the contents of all reads: first [`SystemView::other_reads`], then [`SystemView::final_read_chunks`].
-    pub fn read_chunks(&self) -> impl Iterator<Item = (&ReadBack, &[ReadItem])> {
-        self.other_reads()
-            .map(|read| (read, &read.items[..]))
-            .chain(self.final_read_chunks())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::Nanos;
-
-    fn read(log: &str, ids: impl Iterator<Item = u64>) -> ReadBack {
-        let found = |(position, id)| ReadItem {
-            position,
-            author: 0,
-            item: Some(id),
-            hash: 0,
-        };
-        ReadBack {
-            began: Nanos(0),
-            ended: Nanos(0),
-            system: "main".to_owned(),
-            log: log.to_owned(),
-            complete: true,
-            after: None,
-            items: (0..).zip(ids).map(found).collect(),
-            changes: Vec::new(),
-        }
+    /// Returns whether the run wrote this item, and the final read of its log has it. Needs a finished history.
+    #[must_use]
+    pub fn is_stored(&self, item: u64) -> bool {
+        self.evidence.stored.contains(item)
     }
 
-    #[test]
-    fn reads_are_interleaved_but_each_keeps_its_order() {
-        let ids = || (0..1000).map(|id| id * 100);
-        let system = SystemView {
-            reads: vec![
-                read("a", 0..3),
-                read("a", ids()),
-                read("b", ids()),
-                read("c", ids().rev()),
-            ],
-            ..SystemView::default()
-        };
-        for expected in &system.reads {
-            let own = system.read_chunks().filter(|(read, _)| ptr::eq(*read, expected));
-            assert!(own.flat_map(|(_, chunk)| chunk).eq(&expected.items));
-        }
-        let mut logs: Vec<_> = system.final_read_chunks().map(|(read, _)| read.log.as_str()).collect();
-        logs.dedup();
-        assert_eq!(logs[..4], ["a", "b", "a", "b"]);
+    /// Returns whether the final read of `log` has this id, whichever log it was written to, if any. Needs a finished
+    /// history.
+    #[must_use]
+    pub fn is_in_final_read(&self, item: u64, log: &Name) -> bool {
+        let is_own_log = || self.item(item).is_some_and(|it| it.log == log);
+        self.evidence.misplaced.contains(&(item, log.id())) || (self.is_stored(item) && is_own_log())
     }
 }

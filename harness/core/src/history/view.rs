@@ -1,4 +1,4 @@
-//! The indexed history that checkers and metrics read. It is built once, in O(n log n) time.
+//! The state that checkers and metrics read. Rare events are kept as lists, and frequent ones in packed tables.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,13 +6,17 @@ use std::{
 };
 
 use super::{
-    Arrival, Attempt, Custom, CustomEvent, Deliveries, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind,
-    Header, HealthCheck, HistoryBuilder, HostSample, Items, LogicalOp, Migration, Notification, Observed, Phase,
-    Phases, ProcessEvent, ReadBack, SessionUpdate, TraceIds,
+    Custom, CustomEvent, Device, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind, Header, HealthCheck,
+    HistoryBuilder, HostSample, Migration, Notification, Observed, Phase, Phases, ProcessEvent, SessionChange,
+    StoredRead, Stream, Totals, TraceIds, audit::Audit, deliveries::Arrivals, name::Names, operations::Operations,
+    reads::ReadEvidence,
 };
-use crate::{base::Nanos, plan::RecordedPlan};
+use crate::{
+    base::{LookupMap, Nanos},
+    plan::RecordedPlan,
+};
 
-/// An indexed history.
+/// What is known about a run from its events so far.
 #[derive(Clone, Debug)]
 pub struct History {
     /// Its first record.
@@ -38,7 +42,7 @@ pub struct History {
     pub trace_ids: TraceIds,
 }
 
-/// The events and indexes of one system.
+/// The part of a [`History`] that concerns one system.
 #[derive(Clone, Debug, Default)]
 pub struct SystemView {
     /// Its name.
@@ -49,45 +53,52 @@ pub struct SystemView {
     pub reports_digests: bool,
     /// What it guarantees, if it is tested through a driver.
     pub guarantee: Option<Guarantee>,
-    /// All attempts, sorted by `done`.
-    pub attempts: Vec<Attempt>,
     /// Health checks of its nodes, as recorded.
     pub health_checks: Vec<HealthCheck>,
-    /// All operations with their attempts merged, sorted by `intended`.
-    pub operations: Vec<LogicalOp>,
-    /// The items written to logs, by id.
-    pub items: Items,
-    /// Item ids used by more than one operation, which indicates a generator bug.
-    pub item_conflicts: Vec<u64>,
-    /// Delivered messages, sorted by time and sequence number.
-    pub delivered: Vec<Arrival>,
+    /// The first item id that more than one operation uses, which indicates a generator bug.
+    pub item_conflict: Option<u64>,
+    /// The first item whose write was recorded only after checkers had stopped waiting for it.
+    pub late_write: Option<u64>,
     /// Notifications, sorted by time and sequence number.
     pub notifications: Vec<Notification>,
     /// The events that extensions define, sorted by start time.
     pub custom: Vec<Custom<dyn CustomEvent>>,
-    /// The devices, by account and device.
-    pub devices: BTreeMap<(u64, u32), Device>,
+    /// The devices, by [`Device::index`].
+    pub devices: Vec<Device>,
+    /// What each device received of each log.
+    pub streams: Vec<Stream>,
     /// Incremental and final reads, sorted by start time.
-    pub reads: Vec<ReadBack>,
+    pub reads: Vec<StoredRead>,
     /// Node status samples, in time order. Of their gauges, only [`super::STATUS_DELAY_GAUGE`] is kept.
     pub observed: Vec<Observed>,
     /// Process events, in time order.
     pub processes: Vec<ProcessEvent>,
-    /// Session changes, in time order.
+    /// Session changes other than [`SessionChange::Current`], in time order.
     pub sessions: Vec<SessionUpdate>,
-    /// Read it through [`SystemView::deliveries`].
-    pub expected: Deliveries,
     /// The client groups of each session, such as `zone:europe`.
     pub session_groups: BTreeMap<u64, BTreeSet<String>>,
+    /// For each group's log, the recipients of the items after each position, sorted. An extension supplies them.
+    pub group_members: LookupMap<String, Vec<(u64, Vec<u64>)>>,
+    /// When the last message arrived on a device.
+    pub last_arrival: Nanos,
+    /// Counts of writes and deliveries. They are zero until the history is finished.
+    pub totals: Totals,
+    pub(super) names: Names,
+    pub(super) operations: Operations,
+    pub(super) arrivals: Arrivals,
+    pub(super) evidence: ReadEvidence,
+    pub(super) audit: Audit,
 }
 
-/// One device.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Device {
-    /// Its session in the generator.
+/// A change of a device's session. The fields are those of [`SessionEvent`](super::SessionEvent).
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "the event documents the fields")]
+pub struct SessionUpdate {
+    pub at: Nanos,
     pub session: u64,
-    /// When the service certainly knew the device: its first acknowledged log-in or open stream.
-    pub registered: Option<Nanos>,
+    pub user: u64,
+    pub device: u32,
+    pub change: SessionChange,
 }
 
 impl History {
@@ -114,12 +125,10 @@ impl History {
         from.collect()
     }
 
-    /// Builds the indexes. Events may be in any order.
+    /// Builds a finished history from events in any order, without running checkers.
     #[must_use]
     pub fn new(header: Header, events: Vec<Event>) -> Self {
-        let mut builder = HistoryBuilder::default();
-        events.into_iter().for_each(|event| builder.add(event));
-        builder.build(header)
+        HistoryBuilder::fold(header, events, &mut |_, _, _| {})
     }
 
     /// Returns the faults of one system, including both flaps and their bursts.
@@ -163,8 +172,19 @@ impl SystemView {
 
     /// Returns whether a driver's consumer is the recipient of its items.
     #[must_use]
-    pub fn has_consumer(&self) -> bool {
-        let item = self.items.values().next();
-        self.guarantee.is_some() && item.is_some_and(|item| *item.recipients == [super::CONSUMER])
+    pub const fn has_consumer(&self) -> bool {
+        self.guarantee.is_some() && self.operations.is_consumed
+    }
+
+    /// Returns the number of attempts and arrivals.
+    #[must_use]
+    pub fn len(&self) -> u64 {
+        self.attempt_counts().map(|(_, count)| count).sum::<u64>() + self.arrivals.count
+    }
+
+    /// Returns whether there are neither attempts nor arrivals.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
     }
 }

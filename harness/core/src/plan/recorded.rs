@@ -63,6 +63,8 @@ pub struct RecordedLoad {
     pub system: String,
     /// The operation class.
     pub class: Class,
+    /// How long one attempt may take, in milliseconds.
+    pub timeout_ms: u64,
     /// Its whole specification.
     pub spec: Value,
 }
@@ -72,6 +74,7 @@ impl Default for RecordedLoad {
         Self {
             system: "main".to_owned(),
             class: Class::Send,
+            timeout_ms: 2000,
             spec: Value::Null,
         }
     }

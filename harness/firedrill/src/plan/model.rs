@@ -23,6 +23,7 @@ pub fn record(plan: &Plan) -> serde_json::Result<RecordedPlan> {
         Ok(RecordedLoad {
             system: load.system.clone(),
             class: load.class,
+            timeout_ms: load.op_timeout_ms,
             spec: to_value(load)?,
         })
     };

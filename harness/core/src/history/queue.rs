@@ -1,0 +1,125 @@
+//! Puts what devices experience in time order, and holds each sighting back until its write has ended.
+
+use std::{collections::VecDeque, time::Duration};
+
+use super::{
+    Entry, HarnessKind, Input, Notification, ReadItem, SessionChange, Sighting, Source, SystemView, deliveries::Added,
+    operations::Row,
+};
+use crate::base::{IdSet, Nanos, sort_nearly_sorted};
+
+/// An event that checkers have yet to see. Devices and logs are given by their numbers.
+#[derive(Debug)]
+pub(super) enum Waiting {
+    Arrival(ReadItem, Entry, Added),
+    Read(ReadItem, u32, Source<'static>),
+    Notification(usize, Box<Notification>),
+    Session(usize, SessionChange),
+    Harness(HarnessKind),
+}
+
+/// The waiting events of one system. They are bounded by the rate and by the time for which [`Queue::release`] waits.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    events: VecDeque<(Nanos, Waiting)>,
+    /// How many of them are sorted.
+    sorted: usize,
+    /// The items whose sightings were released before their write had ended.
+    pub(super) abandoned: IdSet,
+}
+
+fn order((at, event): &(Nanos, Waiting)) -> (Nanos, u8, u64) {
+    match event {
+        Waiting::Session(..) => (*at, 0, 0),
+        Waiting::Arrival(_, entry, _) => (*at, 1, entry.sequence),
+        Waiting::Notification(_, it) => (*at, 1, it.sequence),
+        Waiting::Read(..) | Waiting::Harness(_) => (*at, 2, 0),
+    }
+}
+
+impl Queue {
+    pub(super) fn push(&mut self, at: Nanos, event: Waiting) {
+        self.events.push_back((at, event));
+    }
+
+    /// Passes on the events up to `until`. It stops at a sighting whose write may still be open, unless nothing has been
+    /// heard of that write for `patience`.
+    pub(super) fn release(
+        &mut self,
+        system: &SystemView,
+        until: Nanos,
+        patience: Duration,
+        each: &mut dyn FnMut(&Input<'_>),
+    ) {
+        if let Some(earliest) = self.events.range(self.sorted..).map(|it| it.0).min() {
+            let events = self.events.make_contiguous();
+            let settled = events[..self.sorted].partition_point(|it| it.0 < earliest);
+            sort_nearly_sorted(&mut events[settled..], order);
+        }
+        while let Some((at, event)) = self.events.front().filter(|it| it.0 <= until) {
+            let write = match event {
+                Waiting::Arrival(ReadItem { item: Some(item), .. }, ..)
+                | Waiting::Read(ReadItem { item: Some(item), .. }, ..) => {
+                    let write = system.operations.write(*item);
+                    if !write.is_some_and(|it| it.is_settled) {
+                        if write.map_or(*at, |it| it.finished.max(*at)).plus(patience) > until {
+                            break;
+                        }
+                        self.abandoned.insert(*item);
+                    }
+                    write
+                }
+                _ => None,
+            };
+            match event {
+                Waiting::Arrival(found, entry, added) => {
+                    let (device, earlier) = (&system.devices[added.device], added.earlier);
+                    let source = Source::Delivery {
+                        device,
+                        entry: *entry,
+                        earlier,
+                    };
+                    let mut sighting = system.sighting(*at, found, added.log, write.as_ref(), source);
+                    sighting.order = added.first_in;
+                    each(&Input::Sighting(&sighting));
+                }
+                Waiting::Read(found, log, source) => each(&Input::Sighting(&system.sighting(
+                    *at,
+                    found,
+                    *log,
+                    write.as_ref(),
+                    *source,
+                ))),
+                Waiting::Notification(device, it) => each(&Input::Notification(&system.devices[*device], it)),
+                Waiting::Session(device, change) => each(&Input::Session(*at, &system.devices[*device], change)),
+                Waiting::Harness(kind) => each(&Input::Harness(*kind)),
+            }
+            self.events.pop_front();
+        }
+        self.sorted = self.events.len();
+    }
+}
+
+impl SystemView {
+    #[inline]
+    pub(super) fn sighting<'a>(
+        &'a self,
+        at: Nanos,
+        found: &ReadItem,
+        log: u32,
+        write: Option<&Row>,
+        source: Source<'a>,
+    ) -> Sighting<'a> {
+        Sighting {
+            at,
+            item: found.item,
+            write: write.and_then(|row| self.item_of(row)),
+            hash: found.hash,
+            author: found.author,
+            log: self.names.at(log),
+            position: found.position,
+            source,
+            order: None,
+        }
+    }
+}
