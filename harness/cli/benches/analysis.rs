@@ -54,7 +54,7 @@ async fn measure(bench: &Bench) -> Result<()> {
             continue;
         }
         let dir = tempfile::tempdir_in(bench.dir.path())?;
-        let events = script(millions, faults).write(&dir.path().join("history.jsonl.zst"))?;
+        let events = script(millions, faults).write(&dir.path().join(firedrill_core::history::FILE_NAME))?;
         let began = bench.clock.now();
         let mut command = Command::new(&program);
         let mut child = command.arg("report").arg(dir.path()).stdout(Stdio::null()).spawn()?;

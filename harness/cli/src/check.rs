@@ -9,7 +9,7 @@ use std::{
 
 use firedrill_core::{
     base::Exit,
-    history::{FILE_NAME, HistoryError},
+    history::{FILE_NAME, HistoryError, OLD_FILE_NAME},
 };
 use firedrill_report as report;
 use firedrill_report::RunAnalysis;
@@ -181,7 +181,10 @@ pub(crate) fn find_runs(dir: &Path) -> Result<Vec<PathBuf>, FindRunsError> {
 
 fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> io::Result<()> {
     // A run that has lost its history must be reported, not skipped.
-    if [FILE_NAME, "run.json"].iter().any(|name| dir.join(name).is_file()) {
+    if [FILE_NAME, OLD_FILE_NAME, "run.json"]
+        .iter()
+        .any(|name| dir.join(name).is_file())
+    {
         found.push(dir.to_owned());
         return Ok(());
     }
@@ -209,7 +212,10 @@ fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> io::Result<()>
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::synthetic::{Effect, OutageSpec, Script};
+    use firedrill_core::history::{
+        raw,
+        synthetic::{Effect, OutageSpec, Script},
+    };
 
     use super::*;
     use crate::tests::run_in;
@@ -264,21 +270,13 @@ mod tests {
         report::analyze(dir.path()).expect("the complete history is valid");
 
         let path = dir.path().join(FILE_NAME);
-        let text = String::from_utf8(zstd::decode_all(fs::File::open(&path).unwrap()).unwrap()).unwrap();
-        let without_effects = |line: &str| {
-            let mut record: serde_json::Value = serde_json::from_str(line).unwrap();
+        let without_effects = |json: &str| {
+            let mut record: serde_json::Value = serde_json::from_str(json).unwrap();
             remove_effects(&mut record);
-            format!("{record}\n")
+            record.to_string()
         };
-        let edit = |line: &str| {
-            if line.contains("\"effects\"") {
-                without_effects(line)
-            } else {
-                format!("{line}\n")
-            }
-        };
-        let text: String = text.lines().map(edit).collect();
-        fs::write(&path, zstd::encode_all(text.as_bytes(), 1).unwrap()).unwrap();
+        let records = raw::edit_json(&raw::records(&path), without_effects);
+        fs::write(&path, raw::pack(&records)).unwrap();
         let error = report::analyze(dir.path()).map(drop).unwrap_err().to_string();
         assert!(error.contains("`effects`"), "{error}");
         assert_eq!(check(&[dir.path()], Format::Human), Exit::Usage);
@@ -297,6 +295,15 @@ mod tests {
         assert_eq!(check(&[dir.path()], Format::Human), Exit::Usage);
         assert_eq!(check(&[&dir.path().join("nowhere")], Format::Human), Exit::Usage);
         fs::write(dir.path().join(FILE_NAME), "noise").unwrap();
+        assert_eq!(check(&[dir.path()], Format::Human), Exit::Usage);
+    }
+
+    #[test]
+    fn run_in_an_older_format_is_not_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        run_in(&dir.path().join("new"), &Script::default());
+        fs::create_dir(dir.path().join("old")).unwrap();
+        fs::write(dir.path().join("old").join(OLD_FILE_NAME), "").unwrap();
         assert_eq!(check(&[dir.path()], Format::Human), Exit::Usage);
     }
 }

@@ -53,7 +53,7 @@ Examples:
                                             in CI: annotate the failed expectation of each run that did not pass,
                                             and add all runs to the job summary
 
-A run directory contains run.json, history.jsonl.zst, scenario.resolved.yaml, report.html, chart.svg, junit.xml,
+A run directory contains run.json, history.bin.zst, scenario.resolved.yaml, report.html, chart.svg, junit.xml,
 series.csv, latency.hlog, trace.otlp.json and the nodes' logs. The nodes' data is kept unless the run passes.
 
 A batch of runs ends with a table of each recovery metric: minimum, median, p95, maximum and, with six or more seeds,
@@ -277,7 +277,11 @@ fn ended(dir: &Path) -> Option<(Exit, String)> {
 /// Returns the directory in which to resume the run for `dir`. An interrupted attempt keeps its directory, and the next
 /// attempt gets a numeric suffix.
 fn resume_dir(dir: &Path) -> PathBuf {
-    let was_started = |dir: &Path| dir.join(history::FILE_NAME).exists();
+    let was_started = |dir: &Path| {
+        [history::FILE_NAME, history::OLD_FILE_NAME]
+            .iter()
+            .any(|name| dir.join(name).exists())
+    };
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let retry_dirs = (2..=ATTEMPTS_MAX).map(|number| dir.with_file_name(format!("{name}-{number}")));
     std::iter::once(dir.to_owned())

@@ -76,16 +76,16 @@ impl<'a> Filter<'a> {
     }
 
     /// Returns the event if it matches. A read keeps only the wanted items, if there are any.
-    pub(super) fn apply(&mut self, event: Event) -> Option<Event> {
+    pub(super) fn apply(&mut self, event: &Event) -> Option<Event> {
         if self.options.is_empty() {
-            return Some(event);
+            return Some(event.clone());
         }
-        let (began_ms, ended_ms) = (round_to_ms(began(&event)), round_to_ms(event.at()));
+        let (began_ms, ended_ms) = (round_to_ms(began(event)), round_to_ms(event.at()));
         let in_range = self.options.from.is_none_or(|from| from.as_millis() <= ended_ms)
             && self.options.to.is_none_or(|to| began_ms <= to.as_millis());
         self.end_ms = self.end_ms.max(ended_ms);
         self.any_in_range |= in_range;
-        self.visit(&event);
+        self.visit(event);
         let matches = [
             self.nodes.take(),
             self.keys.take(),
@@ -96,7 +96,7 @@ impl<'a> Filter<'a> {
             return None;
         }
         self.any_selected = true;
-        Some(self.narrow(event))
+        Some(self.narrow(event.clone()))
     }
 
     /// Describes each filter that no event has matched so far, or else that their combination matched none.

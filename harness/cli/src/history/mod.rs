@@ -68,7 +68,7 @@ pub(crate) fn main(args: &Args) -> Ended {
         write_line(&mut output, reader.header()).or_else(write_failed)?;
     }
     let mut events = 0u64;
-    let mut print = |event: Event| -> io::Result<()> {
+    let mut print = |event: &Event| -> io::Result<()> {
         if let Some(event) = filter.apply(event) {
             write_line(&mut output, &event)?;
         }

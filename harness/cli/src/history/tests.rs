@@ -109,7 +109,7 @@ fn events() -> Vec<(&'static str, Event)> {
 fn select(words: &str) -> (String, Vec<String>) {
     let options = options(words);
     let mut filter = Filter::new(&options).unwrap();
-    let selected = |(name, event)| filter.apply(event).map(|_| name);
+    let selected = |(name, event)| filter.apply(&event).map(|_| name);
     let names: Vec<&str> = events().into_iter().filter_map(selected).collect();
     (names.join(" "), filter.misses())
 }
@@ -147,11 +147,7 @@ fn type_filter_uses_the_printed_type() {
     for (name, event) in events() {
         let printed = serde_json::to_value(&event).unwrap();
         let options = options(&format!("--type {}", printed["type"].as_str().unwrap()));
-        assert_eq!(
-            Filter::new(&options).unwrap().apply(event.clone()),
-            Some(event),
-            "{name}"
-        );
+        assert_eq!(Filter::new(&options).unwrap().apply(&event), Some(event), "{name}");
     }
 }
 
@@ -161,7 +157,7 @@ fn reads_are_narrowed_to_the_wanted_items() {
     let mut filter = Filter::new(&options).unwrap();
     for (name, list) in [("read", "/items"), ("query", "/answer/items")] {
         let (_, event) = events().into_iter().find(|it| it.0 == name).unwrap();
-        let printed = serde_json::to_value(filter.apply(event)).unwrap();
+        let printed = serde_json::to_value(filter.apply(&event)).unwrap();
         let expected = json!([{"position": 1, "author": 1, "item": 17, "hash": 1}]);
         assert_eq!(printed.pointer(list), Some(&expected), "{name}");
     }

@@ -11,6 +11,7 @@ use firedrill::{
     history::{ReadLimits, fuzz_read, read_from},
     scenario::fuzz_load,
 };
+use firedrill_core::history::raw;
 
 #[test]
 fn scenario() {
@@ -29,10 +30,11 @@ fn history() {
     let seeds = mutate::files(&mutate::corpus_of("history"));
     let mut corpus: Vec<Vec<u8>> = seeds.into_iter().map(|(_, bytes)| bytes).collect();
     // One event of each type. Mutants of a file that no longer parses would reach little code.
-    let lines = include_bytes!("../../../../fuzz/corpus/history/all.jsonl");
-    let compressed = zstd::encode_all(&lines[..], 1).expect("writing to memory cannot fail");
+    let lines = include_str!("../../../../fuzz/corpus/history/all.jsonl").lines();
+    let records: Vec<_> = lines.map(|line| raw::json_record(line.as_bytes())).collect();
+    let compressed = raw::pack(&records);
     let read = read_from(&compressed[..], ReadLimits::default()).expect("the corpus has the current format");
-    assert_eq!(read.events.len() + 1, lines.iter().filter(|it| **it == b'\n').count());
+    assert_eq!(read.events.len() + 1, records.len());
     corpus.push(compressed);
     mutate::smoke("history", &corpus, fuzz_read);
 }

@@ -2,31 +2,31 @@
 
 use std::{fs, io, process::Output};
 
-use firedrill_core::history::{FILE_NAME, synthetic::Script};
+use firedrill_core::history::{FILE_NAME, Recorder, RecorderLimits, raw, synthetic::Script};
 
 use crate::common::{Bench, assert_output, single_node};
 
-/// Writes a synthetic history into `out`, and returns its text.
+/// Writes a synthetic history into `out`, and returns it as JSON Lines.
 fn synthetic(bench: &Bench) -> String {
     fs::create_dir(bench.path("out")).unwrap();
-    Script::default().write(&bench.path("out").join(FILE_NAME)).unwrap();
-    unpack(bench)
+    let (script, file) = (Script::default(), bench.path("out").join(FILE_NAME));
+    let recorder = Recorder::create(&file, script.header(), RecorderLimits::default()).unwrap();
+    let mut text = serde_json::to_string(&script.header()).unwrap() + "\n";
+    for event in script.events() {
+        text.push_str(&serde_json::to_string(&event).unwrap());
+        text.push('\n');
+        recorder.record(event);
+    }
+    recorder.finish().unwrap();
+    text
 }
 
-fn unpack(bench: &Bench) -> String {
-    let file = fs::File::open(bench.path("out").join(FILE_NAME)).unwrap();
-    String::from_utf8(zstd::decode_all(file).unwrap()).unwrap()
+fn unpack(bench: &Bench) -> Vec<Vec<u8>> {
+    raw::records(&bench.path("out").join(FILE_NAME))
 }
 
-fn pack(bench: &Bench, text: &str) {
-    bench.write(
-        &format!("out/{FILE_NAME}"),
-        zstd::encode_all(text.as_bytes(), 1).unwrap(),
-    );
-}
-
-fn without_closing_record(text: &str) -> &str {
-    &text[..=text.trim_end().rfind('\n').unwrap()]
+fn pack(bench: &Bench, records: &[Vec<u8>]) {
+    bench.write(&format!("out/{FILE_NAME}"), raw::pack(records));
 }
 
 /// Returns the exit code, standard output and standard error.
@@ -38,8 +38,7 @@ fn parts(output: Output) -> (Option<i32>, String, String) {
 #[test]
 fn prints_the_intact_records_and_then_any_problem() {
     let bench = Bench::new();
-    let text = synthetic(&bench);
-    let records = without_closing_record(&text);
+    let records = synthetic(&bench);
     let (code, stdout, stderr) = parts(bench.output(&["history", "out"]));
     assert_eq!((code, stdout == records, &*stderr), (Some(0), true, ""));
 
@@ -49,7 +48,9 @@ fn prints_the_intact_records_and_then_any_problem() {
     assert_eq!((code, Vec::from_iter(stdout.lines())), (Some(0), phases.collect()));
     assert!(stderr.contains("no event matches `--type phases`"), "{stderr}");
 
-    pack(&bench, &text[..text.len() - 10]);
+    let mut cut = unpack(&bench);
+    cut.last_mut().unwrap().truncate(10);
+    pack(&bench, &cut);
     let (code, stdout, stderr) = parts(bench.output(&["history", "out"]));
     assert_eq!((code, stdout == records), (Some(5), true), "{stderr}");
     assert!(stderr.contains("truncated after record"), "{stderr}");
@@ -58,8 +59,11 @@ fn prints_the_intact_records_and_then_any_problem() {
 #[test]
 fn closed_pipe_ends_the_command_early_and_a_full_disk_fails_it() {
     let bench = Bench::new();
-    // A command that read on to the end would report the extra line.
-    pack(&bench, &(synthetic(&bench) + "{}\n"));
+    // A command that read on to the end would report the extra record.
+    synthetic(&bench);
+    let mut extended = unpack(&bench);
+    extended.push(raw::json_record(b"{}"));
+    pack(&bench, &extended);
     for args in [&["history", "out"][..], &["history", "out", "--type=health_check"]] {
         let (reader, writer) = io::pipe().unwrap();
         drop(reader);
@@ -76,7 +80,7 @@ fn no_command_passes_a_changed_or_truncated_history() {
     let bench = Bench::new();
     let scenario = single_node().replace("checks: all", "checks: all, recovery: [send.worst_gap < 10ms]");
     assert_output(&bench.run(&scenario, &["--backend=sim"]), 6, &[]);
-    let text = unpack(&bench);
+    let records = unpack(&bench);
     bench.write(
         &format!("intact/{FILE_NAME}"),
         fs::read(bench.path("out").join(FILE_NAME)).unwrap(),
@@ -85,13 +89,13 @@ fn no_command_passes_a_changed_or_truncated_history() {
     // Relax the budget in the scenario and in the header, as if the run had always had it.
     let relax = |text: &str| text.replace("send.worst_gap < 10ms", "send.worst_gap < 10s");
     bench.write("scenario.yaml", relax(&scenario));
-    let changed = relax(&text);
-    assert!(changed.lines().next() != text.lines().next());
-    for (text, code, message) in [
-        (&*changed, 2, "was changed after the run"),
-        (without_closing_record(&changed), 5, "the closing record is missing"),
+    let changed = raw::edit_json(&records, relax);
+    assert!(changed[0] != records[0]);
+    for (records, code, message) in [
+        (&changed[..], 2, "was changed after the run"),
+        (&changed[..changed.len() - 1], 5, "the closing record is missing"),
     ] {
-        pack(&bench, text);
+        pack(&bench, records);
         let resume = ["run", "scenario.yaml", "--out=out", "--backend=sim", "--resume"];
         assert_output(&bench.output(&resume), 2, &[message]);
         for args in [

@@ -5,14 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::{
-    Deserialize, Deserializer, Serialize, Serializer,
-    de::{MapAccess, value::MapAccessDeserializer},
-};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_json::{Map, Value};
 
 use super::{
-    Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, HostSample, MigrationEvent, Placement,
-    open_enum::{self, OpenEnum},
+    Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, HostSample, MigrationEvent, Placement,
 };
 use crate::{
     base::{Class, Nanos},
@@ -20,7 +17,7 @@ use crate::{
 };
 
 /// The format version that this build writes.
-pub const FORMAT: &str = "firedrill.history/v3";
+pub const FORMAT: &str = "firedrill.history/v4";
 
 /// The first record of a history. It holds the context needed to analyze the events.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -45,7 +42,7 @@ pub struct Header {
 
 fn complete_plan<'de, D: Deserializer<'de>>(deserializer: D) -> Result<RecordedPlan, D::Error> {
     let plan = RecordedPlan::parse(&Deserialize::deserialize(deserializer)?);
-    plan.map_err(|error| serde::de::Error::custom(format!("invalid plan: {error}")))
+    plan.map_err(|error| de::Error::custom(format!("invalid plan: {error}")))
 }
 
 impl Default for Header {
@@ -129,10 +126,10 @@ impl Event {
 }
 
 /// Implements the access to, and the serialization of, the `Custom` variant of an enum. With `remote = "Self"`, serde
-/// derives inherent functions that handle the other variants. The listed ones are frequent, and are read without a
-/// buffer.
+/// derives inherent functions that handle the other variants. `#[serde(untagged)]` would replace precise errors
+/// with a generic one.
 macro_rules! open_enum {
-    ($name:ident, $family:ident $(, $tag:literal => $variant:ident)*) => {
+    ($name:ident, $family:ident) => {
         impl $name {
             /// Wraps a payload whose type is registered with [`register_payload!`](crate::register_payload).
             #[must_use]
@@ -158,25 +155,6 @@ macro_rules! open_enum {
             }
         }
 
-        impl OpenEnum for $name {
-            type Family = dyn $family;
-
-            fn from_built_in<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                Self::deserialize(deserializer)
-            }
-
-            fn from_tagged<'de, A: MapAccess<'de>>(tag: &'static str, fields: A) -> Result<Self, A::Error> {
-                $(if tag == $tag {
-                    return Deserialize::deserialize(MapAccessDeserializer::new(fields)).map(Self::$variant);
-                })*
-                open_enum::buffered(tag, fields)
-            }
-
-            fn from_custom(payload: Custom<dyn $family>) -> Self {
-                Self::Custom(payload)
-            }
-        }
-
         impl Serialize for $name {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
                 match self {
@@ -188,14 +166,19 @@ macro_rules! open_enum {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                open_enum::deserialize(deserializer)
+                let fields = Map::deserialize(deserializer)?;
+                let tag = fields.get(<dyn $family>::TAG).and_then(Value::as_str);
+                if tag.is_some_and(|tag| <dyn $family>::BUILT_IN.contains(&tag)) {
+                    return Self::deserialize(Value::Object(fields)).map_err(de::Error::custom);
+                }
+                Custom::decode(fields).map(Self::Custom)
             }
         }
     };
 }
 
-open_enum!(Event, CustomEvent, "op" => Op, "delivered" => Delivered, "session" => Session, "observed" => Observed, "read" => Read);
-open_enum!(Subject, CustomSubject, "item" => from_item_fields);
+open_enum!(Event, CustomEvent);
+open_enum!(Subject, CustomSubject);
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -473,7 +456,7 @@ pub const LOST_REASON_GAP: &str = "gap";
 
 /// How a session changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "change", rename_all = "snake_case", try_from = "super::fields::SessionFields")]
+#[serde(tag = "change", rename_all = "snake_case")]
 pub enum SessionChange {
     /// The stream was opened or reopened.
     Connected {

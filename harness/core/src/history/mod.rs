@@ -9,6 +9,7 @@
 #[doc(hidden)]
 pub mod build;
 mod builder;
+mod codec;
 mod custom;
 mod deliveries;
 mod driver;
@@ -16,7 +17,6 @@ mod error_code;
 mod event;
 mod extension;
 mod fault_effects;
-mod fields;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod fixture;
@@ -28,9 +28,11 @@ mod late_ack;
 mod migration;
 mod name;
 mod nodes;
-mod open_enum;
 mod placement;
 mod pods;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod raw;
 mod reader;
 mod reads;
 mod recorder;
@@ -52,6 +54,7 @@ pub use crate::{
     plan::Guarantee,
 };
 pub use builder::{HistoryBuilder, IN_MEMORY_VARIABLE};
+pub use codec::RecordError;
 pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };
@@ -85,4 +88,6 @@ pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
 pub use crate::{register_history_extension, register_payload};
 
 /// The name of the history file in a run directory.
-pub const FILE_NAME: &str = "history.jsonl.zst";
+pub const FILE_NAME: &str = "history.bin.zst";
+/// The name of the history file in formats up to v3, which are refused.
+pub const OLD_FILE_NAME: &str = "history.jsonl.zst";

@@ -1,29 +1,21 @@
 //! Reads a history file with bounded memory, and detects a torn tail.
 
 use std::{
-    convert::Infallible,
     fs::File,
-    io::{self, BufRead as _, BufReader, Read},
-    num::NonZero,
-    ops::ControlFlow,
+    io::{self, BufReader, Read},
+    ops::{ControlFlow, Range},
     path::{Path, PathBuf},
-    sync::mpsc,
-    thread,
 };
 
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{
-    Event, FORMAT, Header, History, HistoryBuilder,
-    interner::Interner,
-    writer::{CLOSING_PREFIX, closing_record},
+    Event, FILE_NAME, FORMAT, Header, History, HistoryBuilder, OLD_FILE_NAME,
+    codec::{self, Decoder, PREFIX_BYTES, RecordError},
 };
-use crate::base::spill;
 
-/// Records are parsed in blocks of about this many bytes.
-const BLOCK_BYTES: usize = 128 << 10;
-/// More threads than this would wait for the one that decompresses.
-const PARSERS_MAX: usize = 4;
+/// The initial size of the buffer for decompressed records.
+const BUFFER_BYTES: usize = 128 << 10;
 
 /// Size limits that keep a file from exhausting memory.
 #[derive(Clone, Copy, Debug)]
@@ -40,8 +32,8 @@ impl Default for ReadLimits {
     fn default() -> Self {
         Self {
             record_bytes: 64 << 20,
-            total_bytes: 64 << 30,
-            events: 100_000_000,
+            total_bytes: 1 << 40,
+            events: 2_000_000_000,
         }
     }
 }
@@ -91,10 +83,16 @@ pub enum FormatError {
     TornHeader(String),
     #[error("record 1: not a history header: {0}")]
     Header(#[source] serde_json::Error),
+    #[error("record 1: not a history header: its kind is {0}")]
+    HeaderKind(u8),
     #[error("the format is `{0}`, but this build reads `{FORMAT}`: use the version of firedrill that wrote it")]
     Version(String),
+    #[error(
+        "the history is in an older format, JSON Lines, but this build reads `{FORMAT}`: use the version of firedrill that wrote it"
+    )]
+    JsonLines,
     #[error("record {0}: not an event: {1}")]
-    Event(u64, #[source] serde_json::Error),
+    Event(u64, #[source] RecordError),
     #[error("more than {0} events")]
     TooManyEvents(usize),
     #[error("record {}: exceeds the limit of {} bytes per record or {} bytes in total", .0, .1.record_bytes, .1.total_bytes)]
@@ -123,8 +121,8 @@ pub fn read(path: &Path) -> Result<RecordedHistory, HistoryError> {
 ///
 /// # Errors
 /// Same as [`read`]. The events before the error have been passed on.
-pub fn read_each(path: &Path, each: &mut dyn FnMut(Event)) -> Result<(Header, Option<String>), HistoryError> {
-    read_file(path, |file| stream(file, ReadLimits::default(), |_, event| event, each))
+pub fn read_each(path: &Path, each: &mut dyn FnMut(&Event)) -> Result<(Header, Option<String>), HistoryError> {
+    read_file(path, |file| stream(file, ReadLimits::default(), each))
 }
 
 /// Reads and indexes the history at `path`. Also returns where the file was truncated, if it was. A long history
@@ -134,10 +132,7 @@ pub fn read_each(path: &Path, each: &mut dyn FnMut(Event)) -> Result<(Header, Op
 /// Same as [`read`].
 pub fn read_indexed(path: &Path) -> Result<(History, Option<String>), HistoryError> {
     let mut builder = HistoryBuilder::spilling_to(path.parent().unwrap_or(path));
-    let push = &mut |record| builder.push(record);
-    let (header, torn) = read_file(path, |file| {
-        stream(file, ReadLimits::default(), Interner::convert, push)
-    })?;
+    let (header, torn) = read_each(path, &mut |event| builder.add(event.clone()))?;
     Ok((builder.build(header), torn))
 }
 
@@ -145,7 +140,7 @@ pub fn read_indexed(path: &Path) -> Result<(History, Option<String>), HistoryErr
 pub struct Reader {
     path: PathBuf,
     header: Header,
-    lines: Lines<Decoded<File>>,
+    records: Records<File>,
 }
 
 impl Reader {
@@ -155,9 +150,9 @@ impl Reader {
     /// Same as [`read`], for the header only.
     pub fn open(path: &Path) -> Result<Self, HistoryError> {
         read_file(path, |file| {
-            let mut lines = Lines::open(file, ReadLimits::default())?;
-            let (path, header) = (path.to_owned(), lines.header()?);
-            Ok(Self { path, header, lines })
+            let (header, records) = Records::open(file, ReadLimits::default())?;
+            let path = path.to_owned();
+            Ok(Self { path, header, records })
         })
     }
 
@@ -174,10 +169,10 @@ impl Reader {
     /// Fails if the file is corrupt, was changed, or exceeds the default size limits.
     pub fn verify(mut self) -> Result<(Header, Option<String>), HistoryError> {
         loop {
-            if let Some(end) = self.lines.fill(&mut Block::default()) {
-                let path = self.path;
-                let torn = end.map_err(|problem| HistoryError::Malformed { path, problem })?;
-                return Ok((self.header, torn));
+            match self.records.next_event_record() {
+                Ok(Next::Item(_)) => {}
+                Ok(Next::End(torn)) => return Ok((self.header, torn)),
+                Err(problem) => return Err(malformed(&self.path, problem)),
             }
         }
     }
@@ -188,19 +183,45 @@ impl Reader {
     /// # Errors
     /// Same as [`read`]. The events before the error have been passed on.
     pub fn try_for_each<B>(
-        self,
-        each: &mut dyn FnMut(Event) -> ControlFlow<B>,
+        mut self,
+        each: &mut dyn FnMut(&Event) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B, Option<String>>, HistoryError> {
-        let path = self.path;
-        try_stream(self.lines, |_, event| event, each).map_err(|problem| HistoryError::Malformed { path, problem })
+        loop {
+            match self.next_event()? {
+                Next::Item(event) => {
+                    if let ControlFlow::Break(reason) = each(event) {
+                        return Ok(ControlFlow::Break(reason));
+                    }
+                }
+                Next::End(torn) => return Ok(ControlFlow::Continue(torn)),
+            }
+        }
+    }
+
+    /// Not generic, so that it is compiled at this crate's optimization level instead of the caller's.
+    fn next_event(&mut self) -> Result<Next<&Event>, HistoryError> {
+        self.records
+            .next_event()
+            .map_err(|problem| malformed(&self.path, problem))
     }
 }
 
-fn read_file<T>(path: &Path, parse: impl FnOnce(File) -> Result<T, FormatError>) -> Result<T, HistoryError> {
+fn malformed(path: &Path, problem: FormatError) -> HistoryError {
     let path = path.to_owned();
-    match File::open(&path) {
-        Ok(file) => parse(file).map_err(|problem| HistoryError::Malformed { path, problem }),
-        Err(source) => Err(HistoryError::Io { path, source }),
+    HistoryError::Malformed { path, problem }
+}
+
+fn read_file<T>(path: &Path, parse: impl FnOnce(File) -> Result<T, FormatError>) -> Result<T, HistoryError> {
+    let old = path.with_file_name(OLD_FILE_NAME);
+    match File::open(path) {
+        Ok(file) => parse(file).map_err(|problem| malformed(path, problem)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound && path.ends_with(FILE_NAME) && old.exists() => {
+            Err(malformed(&old, FormatError::JsonLines))
+        }
+        Err(source) => {
+            let path = path.to_owned();
+            Err(HistoryError::Io { path, source })
+        }
     }
 }
 
@@ -210,250 +231,189 @@ fn read_file<T>(path: &Path, parse: impl FnOnce(File) -> Result<T, FormatError>)
 /// Fails in the same cases as [`read`].
 pub fn read_from(compressed: impl Read, limits: ReadLimits) -> Result<RecordedHistory, FormatError> {
     let mut events = Vec::new();
-    let (header, torn) = stream(compressed, limits, |_, event| event, &mut |event| events.push(event))?;
+    let (header, torn) = stream(compressed, limits, &mut |event| events.push(event.clone()))?;
     Ok(RecordedHistory { header, events, torn })
 }
 
-/// Consecutive records, each with its newline.
-#[derive(Default)]
-struct Block {
-    /// The number of the first record.
-    first: u64,
-    text: Vec<u8>,
-    /// The end of each record in `text`.
-    ends: Vec<usize>,
-    /// Whether the reading thread spills, so that the parser must too.
-    spills: bool,
-}
-
-impl Block {
-    /// Returns the events up to the first invalid record, and that record's error.
-    fn parse<T>(&self, mut convert: impl FnMut(Event) -> T) -> (Vec<T>, Option<FormatError>) {
-        spill::set_active(self.spills);
-        let (mut events, mut start) = (Vec::with_capacity(self.ends.len()), 0);
-        // Validating the block at once is faster than validating each string in it.
-        let text = std::str::from_utf8(&self.text);
-        for (number, &end) in (self.first..).zip(&self.ends) {
-            let event = match text {
-                Ok(text) => serde_json::from_str(&text[start..end]),
-                Err(_) => serde_json::from_slice(&self.text[start..end]),
-            };
-            match event {
-                Ok(event) => events.push(convert(event)),
-                Err(error) => return (events, Some(FormatError::Event(number, error))),
-            }
-            start = end;
+fn stream(
+    compressed: impl Read,
+    limits: ReadLimits,
+    each: &mut dyn FnMut(&Event),
+) -> Result<(Header, Option<String>), FormatError> {
+    let (header, mut records) = Records::open(compressed, limits)?;
+    loop {
+        match records.next_event()? {
+            Next::Item(event) => each(event),
+            Next::End(torn) => return Ok((header, torn)),
         }
-        (events, None)
     }
 }
 
-fn stream<T: Send>(
-    compressed: impl Read,
-    limits: ReadLimits,
-    convert: fn(&mut Interner, Event) -> T,
-    each: &mut dyn FnMut(T),
-) -> Result<(Header, Option<String>), FormatError> {
-    let mut lines = Lines::open(compressed, limits)?;
-    let header = lines.header()?;
-    let ControlFlow::Continue(torn) = try_stream(lines, convert, &mut |event| {
-        each(event);
-        ControlFlow::<Infallible>::Continue(())
-    })?;
-    Ok((header, torn))
-}
-
-/// Decompresses on this thread, and deals the blocks out to parser threads in turn. They also `convert` the events,
-/// because memory is freed fastest by the thread that allocated it.
-fn try_stream<T: Send, B>(
-    mut lines: Lines<impl Read>,
-    convert: fn(&mut Interner, Event) -> T,
-    each: &mut dyn FnMut(T) -> ControlFlow<B>,
-) -> Result<ControlFlow<B, Option<String>>, FormatError> {
-    let parsers = thread::available_parallelism().map_or(1, NonZero::get).min(PARSERS_MAX);
-    let interner = Interner::default();
-    thread::scope(|scope| {
-        let spawn = |_| {
-            let ((blocks, inbox), (outbox, parsed)) = (mpsc::channel::<Block>(), mpsc::channel());
-            let mut interner = interner.clone();
-            let parse = move |block: Block| block.parse(|event| convert(&mut interner, event));
-            scope.spawn(move || inbox.iter().map(parse).try_for_each(|events| outbox.send(events).ok()));
-            (blocks, parsed)
-        };
-        let channels: Vec<_> = (0..parsers).map(spawn).collect();
-        let (mut sent, mut received, mut end) = (0, 0, None);
-        loop {
-            while end.is_none() && sent < received + 2 * parsers {
-                let mut block = Block {
-                    spills: spill::is_active(),
-                    ..Block::default()
-                };
-                end = lines.fill(&mut block);
-                let _ = channels[sent % parsers].0.send(block);
-                sent += 1;
-            }
-            if let Some(end) = end.take_if(|_| received == sent) {
-                return end.map(ControlFlow::Continue);
-            }
-            let (events, error) = channels[received % parsers].1.recv().expect("a parser panicked");
-            received += 1;
-            if let ControlFlow::Break(reason) = events.into_iter().try_for_each(&mut *each) {
-                return Ok(ControlFlow::Break(reason));
-            }
-            error.map_or(Ok(()), Err)?;
-        }
-    })
-}
-
-fn parse_header(line: &[u8]) -> Result<Header, FormatError> {
+fn parse_header(json: &[u8]) -> Result<Header, FormatError> {
     #[derive(serde::Deserialize)]
     struct Version {
         format: String,
     }
-    let version: Version = serde_json::from_slice(line).map_err(FormatError::Header)?;
+    let version: Version = serde_json::from_slice(json).map_err(FormatError::Header)?;
     if version.format != FORMAT {
         return Err(FormatError::Version(version.format));
     }
-    serde_json::from_slice(line).map_err(FormatError::Header)
+    serde_json::from_slice(json).map_err(FormatError::Header)
 }
 
-enum Line {
-    Complete,
-    End,
-    Torn(String),
+enum Next<T> {
+    Item(T),
+    /// The input ends. Has a description if it is truncated.
+    End(Option<String>),
 }
 
-struct Lines<R: io::Read> {
-    input: BufReader<R>,
+/// The kind of a record, and where its body is in the buffer.
+type Record = (u8, Range<usize>);
+
+struct Records<R: Read> {
+    input: zstd::stream::read::Decoder<'static, BufReader<R>>,
     limits: ReadLimits,
+    buffer: Vec<u8>,
+    /// The part of `buffer` that follows the records read so far.
+    unread: Range<usize>,
     bytes_read: u64,
     /// The number of complete records read.
     number: u64,
-    line: Vec<u8>,
-    /// The hash of the header and the events so far.
+    /// The hash of the records that have left `buffer`.
     digest: Box<Xxh3>,
+    decoder: Box<Decoder>,
 }
 
-type Decoded<R> = zstd::stream::read::Decoder<'static, BufReader<R>>;
-
-impl<R: io::Read> Lines<Decoded<R>> {
-    fn open(compressed: R, limits: ReadLimits) -> Result<Self, FormatError> {
-        let decoder = zstd::stream::read::Decoder::new(compressed).map_err(FormatError::NotCompressed)?;
-        Ok(Self {
-            input: BufReader::with_capacity(256 * 1024, decoder),
+impl<R: Read> Records<R> {
+    fn open(compressed: R, limits: ReadLimits) -> Result<(Header, Self), FormatError> {
+        let mut records = Self {
+            input: zstd::stream::read::Decoder::new(compressed).map_err(FormatError::NotCompressed)?,
             limits,
+            buffer: vec![0; BUFFER_BYTES],
+            unread: 0..0,
             bytes_read: 0,
             number: 0,
-            line: Vec::new(),
             digest: Box::default(),
-        })
+            decoder: Box::default(),
+        };
+        let header = match records.next_record() {
+            _ if records.buffer[0] == b'{' => Err(FormatError::JsonLines),
+            Ok(Next::Item((codec::JSON, body))) => parse_header(&records.buffer[body]),
+            Ok(Next::Item((kind, _))) => Err(FormatError::HeaderKind(kind)),
+            Ok(Next::End(None)) => Err(FormatError::Empty),
+            Ok(Next::End(Some(reason))) => Err(FormatError::TornHeader(reason)),
+            Err(error) => Err(error),
+        };
+        Ok((header?, records))
+    }
+
+    fn next_event(&mut self) -> Result<Next<&Event>, FormatError> {
+        match self.next_event_record()? {
+            Next::Item((kind, body)) => match self.decoder.decode(kind, &self.buffer[body]) {
+                Ok(event) => Ok(Next::Item(event)),
+                Err(error) => Err(FormatError::Event(self.number, error)),
+            },
+            Next::End(torn) => Ok(Next::End(torn)),
+        }
+    }
+
+    /// Like [`Records::next_record`], but verifies the closing record instead of returning it.
+    #[inline]
+    fn next_event_record(&mut self) -> Result<Next<Record>, FormatError> {
+        let events = self.number - 1;
+        let reason = match self.next_record()? {
+            Next::Item((codec::CLOSING, body)) => self.close(events, body)?,
+            Next::Item(_) if events >= self.limits.events as u64 => {
+                return Err(FormatError::TooManyEvents(self.limits.events));
+            }
+            Next::Item(record) => return Ok(Next::Item(record)),
+            Next::End(reason) => reason.or_else(|| Some("the closing record is missing".to_owned())),
+        };
+        let number = self.number;
+        Ok(Next::End(reason.map(|reason| {
+            format!("truncated after record {number} ({reason}); the {events} events before it are intact")
+        })))
+    }
+
+    /// Verifies the closing record and that nothing follows it. Returns why the stream is truncated, if it is.
+    fn close(&mut self, events: u64, body: Range<usize>) -> Result<Option<String>, FormatError> {
+        self.digest.update(&self.buffer[..body.start - PREFIX_BYTES]);
+        if self.buffer[body] != codec::closing_body(events, self.digest.digest()) {
+            return Err(FormatError::Changed(self.number));
+        }
+        match self.fill(1)? {
+            Next::Item(()) => Err(FormatError::Extended(self.number)),
+            Next::End(reason) => Ok(reason),
+        }
+    }
+
+    #[inline]
+    fn next_record(&mut self) -> Result<Next<Record>, FormatError> {
+        loop {
+            let mut size = PREFIX_BYTES;
+            if let Some((kind, length)) = codec::parse_prefix(&self.buffer[self.unread.clone()]) {
+                size = size.saturating_add(length);
+                if size as u64 > self.limits.record_bytes.min(self.limits.total_bytes - self.bytes_read) {
+                    return Err(FormatError::TooLarge(self.number + 1, self.limits));
+                }
+                if size <= self.unread.len() {
+                    let body = self.unread.start + PREFIX_BYTES..self.unread.start + size;
+                    self.unread.start = body.end;
+                    self.bytes_read += size as u64;
+                    self.number += 1;
+                    return Ok(Next::Item((kind, body)));
+                }
+            }
+            if let Next::End(reason) = self.fill(size)? {
+                return Ok(Next::End(reason));
+            }
+        }
+    }
+
+    /// Decompresses until `size` bytes are unread. The buffer grows only as data arrives, because `size` is untrusted.
+    #[cold]
+    fn fill(&mut self, size: usize) -> Result<Next<()>, FormatError> {
+        self.digest.update(&self.buffer[..self.unread.start]);
+        self.buffer.copy_within(self.unread.clone(), 0);
+        self.unread = 0..self.unread.len();
+        while self.unread.end < size {
+            if self.unread.end == self.buffer.len() {
+                self.buffer.resize(size.min(2 * self.buffer.len()), 0);
+            }
+            let torn = |reason: &str| Ok(Next::End(Some(reason.to_owned())));
+            match self.input.read(&mut self.buffer[self.unread.end..]) {
+                Ok(0) if self.unread.is_empty() => return Ok(Next::End(None)),
+                Ok(0) => return torn("the last record is incomplete"),
+                Ok(count) => self.unread.end += count,
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return torn("the compressed stream ends early"),
+                Err(e) => return Err(FormatError::Corrupt(self.number, e)),
+            }
+        }
+        Ok(Next::Item(()))
     }
 }
 
-impl<R: io::Read> Lines<R> {
-    fn header(&mut self) -> Result<Header, FormatError> {
-        match self.next()? {
-            Line::Complete => {
-                self.digest.update(&self.line);
-                parse_header(&self.line)
-            }
-            Line::End => Err(FormatError::Empty),
-            Line::Torn(reason) => Err(FormatError::TornHeader(reason)),
-        }
-    }
-
-    /// Reads the next block. At the end of the history, returns where it was truncated, or the error.
-    fn fill(&mut self, block: &mut Block) -> Option<Result<Option<String>, FormatError>> {
-        (block.first, block.text) = (self.number + 1, Vec::with_capacity(BLOCK_BYTES + 1024));
-        while block.text.len() < BLOCK_BYTES {
-            let events = self.number - 1;
-            match self.next_event() {
-                Ok(Line::Complete) if events >= self.limits.events as u64 => {
-                    return Some(Err(FormatError::TooManyEvents(self.limits.events)));
-                }
-                Ok(Line::Complete) => {
-                    block.text.extend_from_slice(&self.line);
-                    block.ends.push(block.text.len());
-                }
-                Ok(Line::End) => return Some(Ok(None)),
-                Ok(Line::Torn(reason)) => {
-                    let number = self.number;
-                    let text =
-                        format!("truncated after record {number} ({reason}); the {events} events before it are intact");
-                    return Some(Ok(Some(text)));
-                }
-                Err(error) => return Some(Err(error)),
-            }
-        }
-        None
-    }
-
-    /// Like [`Lines::next`], but verifies the closing record instead of returning it.
-    fn next_event(&mut self) -> Result<Line, FormatError> {
-        let line = self.next()?;
-        match line {
-            Line::Complete if self.line.starts_with(CLOSING_PREFIX.as_bytes()) => {
-                let (number, expected) = (self.number, closing_record(self.number - 2, &self.digest));
-                if self.line != expected.as_bytes() {
-                    return Err(FormatError::Changed(number));
-                }
-                let end = self.next()?;
-                if !self.line.is_empty() {
-                    return Err(FormatError::Extended(number));
-                }
-                Ok(end)
-            }
-            Line::Complete => {
-                self.digest.update(&self.line);
-                Ok(line)
-            }
-            Line::End => Ok(Line::Torn("the closing record is missing".to_owned())),
-            Line::Torn(_) => Ok(line),
-        }
-    }
-
-    /// Reads the next line into `self.line`.
-    fn next(&mut self) -> Result<Line, FormatError> {
-        self.line.clear();
-        let bound = self.limits.record_bytes.min(self.limits.total_bytes - self.bytes_read);
-        let outcome = (&mut self.input)
-            .take(bound.saturating_add(1))
-            .read_until(b'\n', &mut self.line);
-        let length = u64::try_from(self.line.len()).unwrap_or(u64::MAX);
-        match outcome {
-            Ok(_) if length > bound => Err(FormatError::TooLarge(self.number + 1, self.limits)),
-            Ok(0) => Ok(Line::End),
-            Ok(_) if self.line.last() == Some(&b'\n') => {
-                self.bytes_read += length;
-                self.number += 1;
-                Ok(Line::Complete)
-            }
-            Ok(_) => Ok(Line::Torn("the last record is incomplete".to_owned())),
-            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => {
-                Ok(Line::Torn("the compressed stream ends early".to_owned()))
-            }
-            Err(e) => Err(FormatError::Corrupt(self.number, e)),
-        }
-    }
-}
-
-/// Fuzz target. Reads `bytes` as a compressed history, or as uncompressed lines if they lack the zstd magic number.
-/// Reading must not panic or exceed its limits, and the result must survive a round trip.
+/// Fuzz target. Reads `bytes` as a compressed history if they start with the zstd magic number, as one JSON record per
+/// line if they start with `{`, and otherwise as uncompressed records. Reading must not panic or exceed its limits, and
+/// the result must survive a round trip.
 #[doc(hidden)]
 pub fn fuzz_read(bytes: &[u8]) {
-    const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
     let limits = ReadLimits {
         record_bytes: 1 << 16,
         total_bytes: 1 << 20,
         events: 1000,
     };
-    let compress = |lines: &[u8]| zstd::stream::encode_all(lines, 1).expect("compressing to memory cannot fail");
-    let read = if bytes.starts_with(&MAGIC) {
-        read_from(bytes, limits)
-    } else {
-        read_from(compress(bytes).as_slice(), limits)
+    let compress = |records: &[u8]| zstd::stream::encode_all(records, 1).expect("compressing to memory cannot fail");
+    let compressed = match bytes {
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => bytes.to_vec(),
+        [b'{', ..] => {
+            let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+            compress(&lines.flat_map(codec::json_record).collect::<Vec<_>>())
+        }
+        _ => compress(bytes),
     };
-    let recorded = match read {
+    let recorded = match read_from(&compressed[..], limits) {
         Ok(recorded) => recorded,
         Err(problem) => {
             assert!(!problem.to_string().is_empty(), "empty error message");
@@ -461,14 +421,12 @@ pub fn fuzz_read(bytes: &[u8]) {
         }
     };
     assert!(recorded.events.len() <= limits.events, "event limit exceeded");
-    let mut lines = serde_json::to_vec(&recorded.header).expect("a parsed header is serializable");
+    let mut records = Vec::new();
+    codec::append_json(&mut records, &recorded.header).expect("a parsed header is serializable");
     for event in &recorded.events {
-        lines.push(b'\n');
-        serde_json::to_writer(&mut lines, event).expect("a parsed event is serializable");
+        codec::append_event(&mut records, event).expect("a parsed event is serializable");
     }
-    lines.push(b'\n');
     // The output can be longer than the input, so use the default limits.
-    let again =
-        read_from(compress(&lines).as_slice(), ReadLimits::default()).expect("a serialized history is readable");
+    let again = read_from(&compress(&records)[..], ReadLimits::default()).expect("a serialized history is readable");
     assert_eq!(again.events.len(), recorded.events.len());
 }

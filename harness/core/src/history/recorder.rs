@@ -300,7 +300,7 @@ impl Recorder {
             let read = read_each(path, &mut |event| {
                 if missing > 0 {
                     missing -= 1;
-                    each(event);
+                    each(event.clone());
                 }
             });
             let problem = match read {

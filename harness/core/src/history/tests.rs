@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeMap, ops::ControlFlow, path::Path, sync::Arc};
 
-use proptest::prelude::*;
+use proptest::{collection::vec, option, prelude::*};
 
-use super::*;
+use super::{
+    raw::{edit_json, json_record, pack},
+    *,
+};
 use crate::base::Nanos;
 
 fn header() -> Header {
@@ -26,7 +29,12 @@ fn note(n: u64) -> Event {
 fn short_text() -> impl Strategy<Value = String> {
     // Includes characters that JSON must escape, among them newlines.
     let letters = vec!['\n', '"', '\\', 'é', '\u{0}', 'a', 'b', ' '];
-    proptest::collection::vec(proptest::sample::select(letters), 0..12).prop_map(String::from_iter)
+    vec(proptest::sample::select(letters), 0..12).prop_map(String::from_iter)
+}
+
+/// Generates map keys that often repeat, because the decoder then reuses the entries.
+fn key() -> impl Strategy<Value = String> {
+    proptest::sample::select(vec!["", "a", "b", "é"]).prop_map(str::to_owned)
 }
 
 fn nanos() -> impl Strategy<Value = Nanos> {
@@ -44,7 +52,7 @@ fn subject() -> impl Strategy<Value = Subject> {
         (
             any::<[u64; 4]>(),
             short_text(),
-            proptest::collection::vec(any::<u64>(), 0..3),
+            vec(any::<u64>(), 0..3),
             any::<(Option<u64>, Option<bool>, bool)>()
         )
             .prop_map(
@@ -128,13 +136,13 @@ fn operation() -> impl Strategy<Value = Event> {
     let class = proptest::sample::select(Class::all());
     let outcome = proptest::sample::select(vec![Outcome::Ok, Outcome::Failed, Outcome::Unknown, Outcome::Shed]);
     (
-        any::<(u64, u32, bool, u64, bool)>(),
+        any::<(u64, u32, bool, u64, bool, bool)>(),
         (short_text(), class, short_text(), outcome, subject()),
         (nanos(), nanos(), nanos()),
-        proptest::option::of(short_text()),
-        proptest::collection::btree_map(short_text(), short_text(), 0..3),
+        [(); 3].map(|()| option::of(short_text())),
+        proptest::collection::btree_map(key(), short_text(), 0..4),
     )
-        .prop_map(|(flat, named, times, text, groups)| {
+        .prop_map(|(flat, named, times, [node, answered_by, error], groups)| {
             Event::Op(Operation {
                 id: flat.0,
                 attempt: flat.1,
@@ -145,56 +153,107 @@ fn operation() -> impl Strategy<Value = Event> {
                 shard: named.2,
                 groups,
                 probe: flat.4,
-                traced: flat.4,
+                traced: flat.5,
                 intended: times.0,
                 sent: times.1,
                 done: times.2,
                 outcome: named.3,
-                node: None,
-                answered_by: text.clone(),
-                error: text,
+                node,
+                answered_by,
+                error,
                 subject: named.4,
             })
         })
 }
 
+fn placement() -> impl Strategy<Value = Placement> {
+    use MovePhase::*;
+    let texts = || [(); 3].map(|()| short_text());
+    let phase = proptest::sample::select(vec![UnderWay, Aborting, Done, Aborted]);
+    let replica_move =
+        (texts(), phase, any::<(u64, Option<[u64; 3]>)>()).prop_map(|([group, from, to], phase, (id, sums))| {
+            let compared = sums.map(|[index, source, target]| ReplicaChecksums { index, source, target });
+            Move {
+                id,
+                group,
+                from,
+                to,
+                phase,
+                compared,
+            }
+        });
+    let handoff =
+        (texts(), any::<[u64; 4]>()).prop_map(|([from, to, _], [id, records, source, target])| ShardHandoff {
+            id,
+            from,
+            to,
+            records,
+            source,
+            target,
+        });
+    (
+        any::<u64>(),
+        vec(replica_move, 0..3),
+        vec(handoff, 0..3),
+        vec(short_text(), 0..3),
+    )
+        .prop_map(|(epoch, moves, hand_overs, successors)| Placement {
+            epoch,
+            moves,
+            hand_overs,
+            successors,
+        })
+}
+
 fn observed() -> impl Strategy<Value = Event> {
-    let group = (short_text(), any::<(bool, u64, u64, u64, u64)>()).prop_map(|(group, n)| GroupStatus {
+    let numbers = any::<(bool, u64, u64, u64, u64, Option<bool>, bool)>();
+    let group = (short_text(), numbers).prop_map(|(group, n)| GroupStatus {
         group,
         leader: n.0,
         term: n.1,
         commit: n.2,
         applied: n.3,
         digest: n.4,
-        in_sync: None,
-        term_inferred: false,
+        in_sync: n.5,
+        term_inferred: n.6,
     });
     // Multiples of 0.25 survive a text round trip exactly.
-    let gauges = proptest::collection::btree_map(short_text(), any::<i32>().prop_map(|n| f64::from(n) / 4.0), 0..3);
-    let status =
-        (proptest::collection::vec(group, 0..3), any::<u64>(), gauges).prop_map(|(groups, backlog, gauges)| {
-            NodeStatus {
-                groups,
-                backlog,
-                placement: None,
-                release: String::new(),
-                gauges,
-            }
+    let gauges = proptest::collection::btree_map(key(), any::<i32>().prop_map(|n| f64::from(n) / 4.0), 0..4);
+    let status = (
+        vec(group, 0..3),
+        any::<u64>(),
+        option::of(placement()),
+        short_text(),
+        gauges,
+    )
+        .prop_map(|(groups, backlog, placement, release, gauges)| NodeStatus {
+            groups,
+            backlog,
+            placement,
+            release,
+            gauges,
         });
-    (nanos(), short_text(), short_text(), proptest::option::of(status)).prop_map(|(at, system, node, status)| {
-        Event::Observed(Observed {
-            at,
-            requested: None,
-            system,
-            node,
-            status,
+    (
+        nanos(),
+        option::of(nanos()),
+        short_text(),
+        short_text(),
+        option::weighted(0.8, status),
+    )
+        .prop_map(|(at, requested, system, node, status)| {
+            Event::Observed(Observed {
+                at,
+                requested,
+                system,
+                node,
+                status,
+            })
         })
-    })
 }
 
 fn rest() -> impl Strategy<Value = Event> {
     let shown = (
-        any::<[u64; 7]>(),
+        any::<[u64; 8]>(),
         any::<(u32, u32, Option<u64>, bool)>(),
         short_text(),
         short_text(),
@@ -213,7 +272,7 @@ fn rest() -> impl Strategy<Value = Event> {
                 position: n[5],
                 author: n[6],
                 item: m.2,
-                hash: n[6],
+                hash: n[7],
                 repeated_on_wire: m.3,
             })
         });
@@ -225,48 +284,52 @@ fn rest() -> impl Strategy<Value = Event> {
         short_text().prop_map(|reason| FaultChange::Skipped { reason }),
         short_text().prop_map(|reason| FaultChange::HealFailed { reason }),
     ];
-    let fault = (
-        nanos(),
-        short_text(),
-        proptest::collection::vec(short_text(), 0..3),
-        change,
-    )
-        .prop_map(|(at, text, targets, change)| {
-            Event::Fault(FaultEvent {
-                effects: Default::default(),
-                at,
-                id: text.clone(),
-                kind: text.clone(),
-                system: text,
-                shards: targets.clone(),
-                targets,
-                resolved: None,
-                change,
-            })
-        });
-    let session = (nanos(), any::<(u64, u64, u32)>(), short_text()).prop_map(|(at, n, reason)| {
+    let fault = (nanos(), short_text(), vec(short_text(), 0..3), change).prop_map(|(at, text, targets, change)| {
+        Event::Fault(FaultEvent {
+            effects: Default::default(),
+            at,
+            id: text.clone(),
+            kind: text.clone(),
+            system: text,
+            shards: targets.clone(),
+            targets,
+            resolved: None,
+            change,
+        })
+    });
+    let change = prop_oneof![
+        any::<(u32, u64)>().prop_map(|(connection, after)| SessionChange::Connected { connection, after }),
+        short_text().prop_map(|reason| SessionChange::Lost { reason }),
+        any::<(u64, u64)>().prop_map(|(sequence, incarnation)| SessionChange::Current { sequence, incarnation }),
+        proptest::sample::select(vec![
+            SessionChange::Paused,
+            SessionChange::Resumed,
+            SessionChange::Fenced
+        ]),
+    ];
+    let session = (nanos(), any::<(u64, u64, u32)>(), short_text(), change).prop_map(|(at, n, system, change)| {
         Event::Session(SessionEvent {
             at,
-            system: reason.clone(),
+            system,
             session: n.0,
             user: n.1,
             device: n.2,
-            change: SessionChange::Lost { reason },
+            change,
         })
     });
     let read = (
         nanos(),
         nanos(),
-        short_text(),
+        (short_text(), short_text()),
         any::<(bool, Option<u64>)>(),
-        proptest::collection::vec(read_item(), 0..20),
-        proptest::collection::vec(payload().prop_map(Custom::<dyn CustomChange>::from), 0..3),
+        vec(read_item(), 0..20),
+        vec(payload().prop_map(Custom::<dyn CustomChange>::from), 0..3),
     )
-        .prop_map(|(began, ended, log, (complete, after), items, changes)| {
+        .prop_map(|(began, ended, (system, log), (complete, after), items, changes)| {
             Event::Read(ReadBack {
                 began,
                 ended,
-                system: log.clone(),
+                system,
                 log,
                 complete,
                 after,
@@ -294,7 +357,7 @@ fn rest() -> impl Strategy<Value = Event> {
 
 /// Generates any event.
 fn event() -> impl Strategy<Value = Event> {
-    prop_oneof![3 => operation(), 1 => observed(), 3 => rest(), 2 => custom()]
+    prop_oneof![3 => operation(), 2 => observed(), 6 => rest(), 2 => custom()]
 }
 
 fn write(path: &Path, events: &[Event]) {
@@ -309,7 +372,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn events_round_trip(events in proptest::collection::vec(event(), 0..60)) {
+    fn events_round_trip(events in vec(event(), 0..60)) {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join(FILE_NAME);
         write(&path, &events);
@@ -317,6 +380,34 @@ proptest! {
         prop_assert_eq!(found.torn, None);
         prop_assert_eq!(found.header, header());
         prop_assert_eq!(found.events, events);
+    }
+
+    #[test]
+    fn events_round_trip_through_json(events in vec(event(), 0..30)) {
+        let json = serde_json::to_string(&events).expect("JSON");
+        prop_assert_eq!(serde_json::from_str::<Vec<Event>>(&json).expect("readable"), events);
+    }
+
+    #[test]
+    fn record_must_end_with_its_last_field(event in event()) {
+        let record = record(&event);
+        let (kind, body) = (record[0], &record[codec::PREFIX_BYTES..]);
+        let mut decoder = codec::Decoder::default();
+        prop_assert!(decoder.decode(kind, &[body, &[0]].concat()).is_err());
+        for length in 0..body.len() {
+            prop_assert!(decoder.decode(kind, &body[..length]).is_err());
+        }
+        prop_assert_eq!(decoder.decode(kind, body).expect("intact"), &event);
+    }
+
+    #[test]
+    fn damaged_records_do_not_panic(events in vec(event(), 1..10), edits in vec(any::<(usize, u8)>(), 1..20)) {
+        let records: Vec<u8> = events.iter().flat_map(record).collect();
+        for (at, byte) in edits {
+            let mut damaged = records.clone();
+            damaged[at % records.len()] = byte;
+            fuzz_read(&[head(), damaged].concat());
+        }
     }
 
     /// A truncated history yields either a prefix of its events, marked as torn, or an error.
@@ -340,29 +431,99 @@ proptest! {
     }
 
     #[test]
-    fn rejects_random_bytes(noise in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn rejects_random_bytes(noise in vec(any::<u8>(), 0..300)) {
         prop_assert!(read_from(&noise[..], ReadLimits::default()).is_err());
         let compressed = zstd::encode_all(&noise[..], 1).expect("packed");
         prop_assert!(read_from(&compressed[..], ReadLimits::default()).is_err());
     }
 }
 
-/// Returns the error from reading `lines`.
-fn read_error(lines: &[&str], limits: ReadLimits) -> String {
-    let compressed = zstd::encode_all(lines.concat().as_bytes(), 1).expect("packed");
-    read_from(&compressed[..], limits).expect_err("refused").to_string()
+fn head() -> Vec<u8> {
+    json_record(&serde_json::to_vec(&header()).expect("JSON"))
+}
+
+fn record(event: &Event) -> Vec<u8> {
+    let mut record = Vec::new();
+    codec::append_event(&mut record, event).expect("serializable");
+    record
+}
+
+/// Returns the error from reading `records`.
+fn read_error(records: &[Vec<u8>], limits: ReadLimits) -> String {
+    read_from(&pack(records)[..], limits).expect_err("refused").to_string()
+}
+
+fn full_read(items: impl Iterator<Item = u64>) -> Event {
+    let item = |n| ReadItem {
+        position: n,
+        author: n,
+        item: Some(n),
+        hash: n,
+    };
+    Event::Read(ReadBack {
+        began: Nanos(1),
+        ended: Nanos(2),
+        system: "main".to_owned(),
+        log: "l:1".to_owned(),
+        complete: true,
+        after: None,
+        items: items.map(item).collect(),
+        changes: Vec::new(),
+    })
+}
+
+#[test]
+fn read_of_a_million_items_fits_in_a_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join(FILE_NAME);
+    let events = [note(1), full_read(u64::MAX - 1_000_000..u64::MAX), full_read(0..3)];
+    write(&path, &events);
+    let found = read(&path).unwrap();
+    assert!(found.torn.is_none() && found.events == events);
+}
+
+/// The binary seed of the fuzzer also pins the encoding. It has the corpus's events that need no extension.
+#[test]
+fn fuzz_smoke_seed_has_the_current_encoding() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/history");
+    let text = std::fs::read_to_string(dir.join("all.jsonl")).unwrap();
+    let mut seed = json_record(text.lines().next().unwrap().as_bytes());
+    let events = text.lines().filter_map(|line| serde_json::from_str(line).ok());
+    seed.extend(events.flat_map(|event| record(&event)));
+    if std::env::var("FUZZ_CORPUS").is_ok_and(|value| value == "write") {
+        std::fs::write(dir.join("all.bin"), &seed).unwrap();
+    }
+    assert!(
+        std::fs::read(dir.join("all.bin")).unwrap() == seed,
+        "change FORMAT if the encoding changed, then run FUZZ_CORPUS=write cargo test fuzz_smoke"
+    );
+}
+
+#[test]
+fn json_lines_history_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = dir.path().join(OLD_FILE_NAME);
+    std::fs::write(&old, pack(&[b"{\"format\":\"firedrill.history/v3\"}\n".to_vec()])).unwrap();
+    for path in [&old, &dir.path().join(FILE_NAME)] {
+        let error = read(path).unwrap_err().to_string();
+        assert!(
+            error.contains(OLD_FILE_NAME) && error.contains("older format"),
+            "{error}"
+        );
+    }
 }
 
 #[test]
 fn changes_are_detected_after_recompression() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(FILE_NAME);
-    write(&path, &[note(1), note(2), note(3)]);
+    write(&path, &[note(1), note(2), full_read(0..3)]);
     let original = std::fs::read(&path).unwrap();
-    let text = String::from_utf8(zstd::decode_all(&original[..]).unwrap()).unwrap();
-    let lines: Vec<&str> = text.split_inclusive('\n').collect();
-    let pack = |text: &str| zstd::encode_all(text.as_bytes(), 1).unwrap();
-    let reorder = |order: &[usize]| pack(&order.iter().map(|index| lines[*index]).collect::<String>());
+    let records = raw::records(&path);
+    let replace = |from, to| pack(&edit_json(&records, |text| text.replacen(from, to, 1)));
+    let reorder = |order: &[usize]| pack(&Vec::from_iter(order.iter().map(|index| records[*index].clone())));
+    let mut other_read = records.clone();
+    other_read[3] = record(&full_read(1..4));
     let append = |tail: &[u8]| [&original[..], tail].concat();
     let problem = |bytes: &[u8]| {
         std::fs::write(&path, bytes).unwrap();
@@ -372,10 +533,11 @@ fn changes_are_detected_after_recompression() {
         assert_eq!(parsed, verified);
         parsed
     };
-    assert_eq!(problem(&pack(&text)), None);
+    assert_eq!(problem(&pack(&records)), None);
     for (bytes, expected) in [
-        (pack(&text.replacen("\"seed\":1", "\"seed\":2", 1)), "does not match"),
-        (pack(&text.replace("note 2", "note 4")), "does not match"),
+        (replace("\"seed\":1", "\"seed\":2"), "does not match"),
+        (replace("note 2", "note 4"), "does not match"),
+        (pack(&other_read), "does not match"),
         (reorder(&[0, 1, 3, 4]), "does not match"),
         (reorder(&[0, 2, 1, 3, 4]), "does not match"),
         (reorder(&[0, 1, 1, 3, 4]), "does not match"),
@@ -384,7 +546,7 @@ fn changes_are_detected_after_recompression() {
         (reorder(&[0, 1, 2, 3, 4, 3]), "data follows"),
         (reorder(&[0, 1, 2, 3, 4, 4]), "data follows"),
         (append(&original), "data follows"),
-        (append(&pack("{")), "data follows"),
+        (append(&pack(&[vec![codec::JSON]])), "data follows"),
         (append(&[0; 64]), "corrupt"),
     ] {
         let problem = problem(&bytes).expect(expected);
@@ -392,6 +554,14 @@ fn changes_are_detected_after_recompression() {
     }
     for length in 0..original.len() {
         assert!(problem(&original[..length]).is_some(), "cut to {length} bytes");
+    }
+    let bytes = records.concat();
+    for at in records[0].len() - 1..bytes.len() {
+        assert!(problem(&pack(&[bytes[..at].to_vec()])).is_some(), "cut at {at}");
+        let mut changed = bytes.clone();
+        changed[at] ^= 1;
+        let found = read_from(&pack(&[changed])[..], ReadLimits::default());
+        assert!(!found.is_ok_and(|it| it.torn.is_none()), "changed at {at}");
     }
 }
 
@@ -403,7 +573,7 @@ fn reading_stops_at_a_break() {
     let mut calls = 0;
     let end = Reader::open(&path).unwrap().try_for_each(&mut |event| {
         calls += 1;
-        ControlFlow::Break(event)
+        ControlFlow::Break(event.clone())
     });
     assert_eq!((end.unwrap(), calls), (ControlFlow::Break(note(0)), 1));
 }
@@ -426,15 +596,29 @@ fn flushed_events_are_readable_before_finish() {
 
 #[test]
 fn errors_name_bad_versions_and_records() {
-    let head = serde_json::to_string(&header()).expect("JSON") + "\n";
-    let earlier = head.replace(FORMAT, "firedrill.history/v1");
-    let error = read_error(&[&earlier], ReadLimits::default());
+    let earlier = edit_json(&[head()], |text| text.replace(FORMAT, "firedrill.history/v1"));
+    let error = read_error(&earlier, ReadLimits::default());
     assert!(
         error.contains("firedrill.history/v1") && error.contains(FORMAT),
         "{error}"
     );
-    let error = read_error(&[&head, "{\"type\":\"op\"}\n", "{}\n"], ReadLimits::default());
-    assert!(error.starts_with("record 2: not an event"), "{error}");
+    let (read, op) = (record(&full_read(0..0))[0], 3);
+    let binary = |kind, body: &[u8]| [&[kind], &json_record(body)[1..]].concat();
+    let most_items = [&[0, 0, 1, 0, 0, 0][..], &[0xff; 9], &[1]].concat();
+    for (record, expected) in [
+        (json_record(br#"{"type":"op"}"#), "missing field `id`"),
+        (binary(0, b""), "unknown record kind 0"),
+        (binary(200, b""), "unknown record kind 200"),
+        (binary(op, b"\x01a\x05novel"), "unknown class `novel`"),
+        (binary(read, &[0; 10]), "2 bytes follow the last field"),
+        (binary(read, &most_items), "invalid or missing field"),
+    ] {
+        let error = read_error(&[head(), record, json_record(b"{}")], ReadLimits::default());
+        assert!(
+            error.starts_with(&format!("record 2: not an event: {expected}")),
+            "{error}"
+        );
+    }
     let error = read_error(&[], ReadLimits::default());
     assert!(error.contains("empty"), "{error}");
 }
@@ -500,17 +684,21 @@ fn corruption_is_not_mistaken_for_truncation() {
 
 #[test]
 fn limits_apply_to_decompressed_data() {
-    let head = serde_json::to_string(&header()).expect("JSON") + "\n";
-    let long = " ".repeat(1 << 20) + "\n";
+    let long = json_record(&[b' '; 1 << 13]);
     let limits = ReadLimits {
         record_bytes: 4096,
         total_bytes: 1 << 30,
         events: 10,
     };
-    let error = read_error(&[&head, &long], limits);
+    let error = read_error(&[head(), long], limits);
     assert!(error.contains("4096"), "{error}");
-    let line = serde_json::to_string(&note(1)).expect("JSON") + "\n";
-    assert_eq!(read_error(&[&head, &line.repeat(11)], limits), "more than 10 events");
+    let eleven = [head(), record(&note(1)).repeat(11)];
+    assert_eq!(read_error(&eleven, limits), "more than 10 events");
+    let total_bytes = head().len() as u64 + 1;
+    let error = read_error(&eleven, ReadLimits { total_bytes, ..limits });
+    assert!(error.starts_with("record 2: exceeds"), "{error}");
+    let error = read_error(&[head(), vec![0xff; 5]], ReadLimits::default());
+    assert!(error.starts_with("record 2: exceeds"), "{error}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Writes events to disk as JSON lines in one zstd frame, flushed at least once per second.
+//! Writes events to disk as [records](super::codec) in one zstd frame, flushed at least once per second.
 //!
 //! Each flush ends a zstd block, so a truncated file can be read up to its last complete record. The closing record
 //! reveals changes that zstd's checksum cannot, because the file was compressed again.
@@ -9,26 +9,22 @@ use std::{
     path::Path,
 };
 
-use serde::Serialize;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::event::{Event, Header};
+use super::{
+    codec,
+    event::{Event, Header},
+};
 
 /// The zstd compression level. Level 1 is fast enough not to disturb measurements.
 const LEVEL: i32 = 1;
-
-/// How the closing record begins.
-pub(super) const CLOSING_PREFIX: &str = r#"{"type":"end","events":"#;
-
-/// Returns the closing record of a history whose header and event lines were passed to `digest`.
-pub(super) fn closing_record(events: u64, digest: &Xxh3) -> String {
-    format!("{CLOSING_PREFIX}{events},\"xxh3\":\"{:016x}\"}}\n", digest.digest())
-}
+/// Records are hashed and compressed in batches of about this many bytes.
+const BATCH_BYTES: usize = 64 << 10;
 
 /// An open history file.
 pub(super) struct Writer {
     encoder: zstd::stream::write::Encoder<'static, BufWriter<File>>,
-    line: Vec<u8>,
+    batch: Vec<u8>,
     written: usize,
     digest: Box<Xxh3>,
 }
@@ -41,7 +37,7 @@ impl Writer {
         encoder.include_checksum(true)?;
         Ok(Self {
             encoder,
-            line: Vec::with_capacity(1024),
+            batch: Vec::new(),
             written: 0,
             digest: Box::default(),
         })
@@ -49,13 +45,16 @@ impl Writer {
 
     /// Writes the first record.
     pub(super) fn header(&mut self, header: &Header) -> io::Result<()> {
-        self.line(header)
+        codec::append_json(&mut self.batch, header)
     }
 
     /// Appends one event.
     pub(super) fn append(&mut self, event: &Event) -> io::Result<()> {
-        self.line(event)?;
+        codec::append_event(&mut self.batch, event)?;
         self.written += 1;
+        if self.batch.len() >= BATCH_BYTES {
+            self.write_batch()?;
+        }
         Ok(())
     }
 
@@ -64,23 +63,25 @@ impl Writer {
         self.written
     }
 
-    fn line<T: Serialize>(&mut self, record: &T) -> io::Result<()> {
-        self.line.clear();
-        serde_json::to_writer(&mut self.line, record)?;
-        self.line.push(b'\n');
-        self.digest.update(&self.line);
-        self.encoder.write_all(&self.line)
+    fn write_batch(&mut self) -> io::Result<()> {
+        self.digest.update(&self.batch);
+        self.encoder.write_all(&self.batch)?;
+        self.batch.clear();
+        Ok(())
     }
 
     /// Makes all appended events visible to readers of the file.
     pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.write_batch()?;
         self.encoder.flush()
     }
 
     /// Writes the closing record, ends the frame and makes the file durable.
     pub(super) fn finish(mut self) -> io::Result<()> {
-        let record = closing_record(self.written as u64, &self.digest);
-        self.encoder.write_all(record.as_bytes())?;
+        self.write_batch()?;
+        let body = codec::closing_body(self.written as u64, self.digest.digest());
+        codec::append_record(&mut self.batch, codec::CLOSING, |out| out.write_all(&body))?;
+        self.write_batch()?;
         let mut buffer = self.encoder.finish()?;
         buffer.flush()?;
         buffer.get_ref().sync_all()

@@ -202,7 +202,7 @@ impl Feed {
                 return Ok(Vec::new());
             }
             let (mut mapper, mut events) = (EventMapper::default(), Vec::new());
-            let read = history::read_each(&path, &mut |event| events.extend(mapper.convert(&event)));
+            let read = history::read_each(&path, &mut |event| events.extend(mapper.convert(event)));
             read.map(|_| events).map_err(|error| error.to_string())
         });
         let read = read.await.unwrap_or_else(|error| Err(error.to_string()));
