@@ -2,7 +2,7 @@
 
 use firedrill_core::{
     base::Nanos,
-    history::{History, SystemView},
+    history::{History, Input, SystemView},
 };
 use serde::{Deserialize, Serialize};
 
@@ -84,14 +84,24 @@ impl From<Requirement> for Policy {
     }
 }
 
+/// The incremental part of a [`Checker`]. It gets each input of one system, with the history so far. Keep its state per
+/// device or log: [`SystemView::item`] and [`SystemView::arrivals_of`] look up earlier writes. The history's phases,
+/// faults and migrations are certain to be current only at an unexpected process exit, after a restore, and at the end.
+pub type Monitor = Box<dyn FnMut(&Input<'_>, &History, &SystemView, &mut CheckAccumulator) + Send>;
+
 /// A correctness property that is evaluated against a history.
 pub trait Checker: Sync {
     /// Returns the check's stable name, in kebab-case.
     fn name(&self) -> &'static str;
     /// Returns a one-sentence description of the property.
     fn description(&self) -> &'static str;
-    /// Evaluates the property for one system. Must not panic on any history, and must run in O(n log n) time.
-    /// A long history does not fit in memory, so pass over its lists in order and keep state per device or log.
+    /// Returns a new monitor for one system, if violations can be found while the events arrive. A run shows them at once,
+    /// so a monitor must report only what no later event can excuse.
+    fn monitor(&self) -> Option<Monitor> {
+        None
+    }
+    /// Evaluates what needs the finished history of one system, after the monitor. Must not panic on any history, and
+    /// must run in O(n log n) time.
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator);
     /// Returns when the check runs, and when its violations stand. By default it runs if listed, and they always do.
     fn policy(&self) -> Policy {
@@ -110,21 +120,12 @@ pub trait Checker: Sync {
 pub struct CheckAccumulator {
     assertions: u64,
     violated: u64,
-    earliest: Option<(Nanos, String)>,
+    pub(crate) earliest: Option<(Nanos, String)>,
     inconclusive: Option<String>,
     not_exercised: Option<String>,
-    system_prefix: Option<String>,
 }
 
 impl CheckAccumulator {
-    /// Creates an accumulator. Counterexamples are prefixed with the system's name if the run has several systems.
-    pub(crate) fn of(history: &History, system: &SystemView) -> Self {
-        Self {
-            system_prefix: (history.systems.len() > 1).then(|| format!("{}: ", system.name)),
-            ..Self::default()
-        }
-    }
-
     /// Records that `count` more assertions were evaluated.
     pub const fn add_assertions(&mut self, count: u64) {
         self.assertions += count;
@@ -134,8 +135,7 @@ impl CheckAccumulator {
     pub fn violated(&mut self, at: Nanos, message: impl FnOnce() -> String) {
         self.violated += 1;
         if self.earliest.as_ref().is_none_or(|(earliest, _)| at < *earliest) {
-            let system = self.system_prefix.as_deref().unwrap_or_default();
-            self.earliest = Some((at, format!("{system}{}", message())));
+            self.earliest = Some((at, message()));
         }
     }
 
@@ -143,6 +143,14 @@ impl CheckAccumulator {
     pub fn inconclusive(&mut self, reason: impl FnOnce() -> String) {
         if self.inconclusive.is_none() {
             self.inconclusive = Some(reason());
+        }
+    }
+
+    /// Withdraws the violations so far, and makes the check inconclusive if there were any.
+    pub(crate) fn doubt(&mut self, why: &str) {
+        if let Some((_, message)) = self.earliest.take() {
+            self.violated = 0;
+            self.inconclusive(|| format!("{message}; {why}"));
         }
     }
 

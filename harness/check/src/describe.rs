@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use firedrill_core::{
     base::Nanos,
-    history::{CONSUMER, History, Item, Phase, ProcessChange, SystemView},
+    history::{CONSUMER, History, Item, Phase, ProcessChange, Sighting, Source, SystemView},
 };
 
 /// Formats a run time, such as `12.345 s`.
@@ -36,7 +36,7 @@ pub(crate) fn why_not_recovered(history: &History, system: &SystemView, node: Op
 
 /// Describes a message with its sender, log and timestamps.
 #[must_use]
-pub fn message(item: &Item) -> String {
+pub fn message(item: &Item<'_>) -> String {
     let acked = match (item.acked, &item.acked_by) {
         (Some(time), Some(node)) => format!("acknowledged {} by {node}", timestamp(time)),
         (Some(time), None) => format!("acknowledged {}", timestamp(time)),
@@ -57,10 +57,31 @@ pub fn message(item: &Item) -> String {
 /// Describes a message by item id, with details if the run sent it.
 #[must_use]
 pub fn message_by_id(system: &SystemView, item: u64) -> String {
-    system
-        .items
-        .get(&item)
-        .map_or_else(|| format!("message {item}"), message)
+    system.item(item).map_or_else(|| format!("message {item}"), |it| message(&it))
+}
+
+/// Describes where and when a message was observed.
+#[must_use]
+pub fn sighting(it: &Sighting<'_>) -> String {
+    let how = match it.source {
+        Source::Delivery { device: to, .. } => format!("delivered to {}", device(to.user, to.device)),
+        Source::ClientRead(user, number) => format!("read on {}", device(user, number)),
+        Source::Read { .. } => "read".to_owned(),
+    };
+    format!("{how} at {} ({}/{})", timestamp(it.at), it.log, it.position)
+}
+
+/// Describes the device or the read in whose order a sighting lies.
+pub(crate) fn observer(it: &Sighting<'_>) -> String {
+    match it.source {
+        Source::Delivery { device: to, .. } => device(to.user, to.device),
+        Source::ClientRead(user, number) => device(user, number),
+        Source::Read { began, .. } => read(began),
+    }
+}
+
+pub(crate) fn read(began: Nanos) -> String {
+    format!("the read at {}", timestamp(began))
 }
 
 /// Describes a device.

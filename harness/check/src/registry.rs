@@ -1,17 +1,10 @@
-//! The registry of checkers, and the function that runs them.
+//! The registry of checkers.
 
 use std::sync::LazyLock;
 
-use firedrill_core::{
-    history::History,
-    registry::{inventory, merge},
-};
+use firedrill_core::registry::{inventory, merge};
 
-use crate::{
-    availability,
-    checker::{self, CheckAccumulator, Checker, Finding},
-    cluster, delivery, durability, guarantee, ordering, validity,
-};
+use crate::{availability, checker::Checker, cluster, delivery, durability, ordering, validity};
 
 const BUILT_IN: &[&dyn Checker] = &[
     &durability::lost_acked::LostAcked,
@@ -92,30 +85,7 @@ pub fn registered_names() -> Vec<&'static str> {
     CHECKERS[BUILT_IN.len()..].iter().map(|it| it.name()).collect()
 }
 
-fn parts_of(name: &str) -> impl Iterator<Item = &'static dyn Checker> {
+pub(crate) fn parts_of(name: &str) -> impl Iterator<Item = &'static dyn Checker> {
     CHECKERS.iter().copied().filter(move |it| it.part_of() == Some(name))
 }
 
-/// Runs each checker on all systems. The worst verdict wins (fail, then unknown, then pass), and assertion counts are
-/// summed.
-#[must_use]
-pub fn evaluate(history: &History, checkers: &[&dyn Checker]) -> Vec<Finding> {
-    checkers
-        .iter()
-        .map(|checker| {
-            history
-                .systems
-                .values()
-                .map(|system| {
-                    let mut tally = CheckAccumulator::of(history, system);
-                    checker.evaluate(history, system, &mut tally);
-                    for part in parts_of(checker.name()) {
-                        part.evaluate(history, system, &mut tally);
-                    }
-                    guarantee::apply(system, checker.policy().requires, tally.finding(checker.name()))
-                })
-                .reduce(checker::merge)
-                .unwrap_or_else(|| CheckAccumulator::default().finding(checker.name()))
-        })
-        .collect()
-}

@@ -13,7 +13,7 @@ use std::{
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class, Delivered, Event, FaultChange, HarnessEvent, HarnessKind, History, LOST_REASON_GAP, Observed, Outcome,
+        Class, Delivered, Event, FaultChange, HarnessEvent, HarnessKind, History, HistoryBuilder, LOST_REASON_GAP, Observed, Outcome,
         Phase, ProcessChange, ProcessEvent, ReadBack, SessionChange, Subject,
         build::{self, connected, current},
         fixture::{Fixture, apply_mutations, delivered_mut, each, fault_mut, op_mut, read_mut, script, set_backlog},
@@ -23,16 +23,17 @@ use firedrill_core::{
 use proptest::prelude::*;
 
 use crate::{
-    Finding, Verdict, all, evaluate,
+    Checks, Finding, Verdict, all, evaluate,
     testing::{Mutation, assert_passed, assert_verdicts},
 };
 
 fn findings(script: &Script, events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
-    let mut history = History::new(script.header(), events);
+    let mut checks = Checks::new(all().to_vec());
+    let mut history = HistoryBuilder::fold(script.header(), events, &mut |history, system, input| checks.observe(history, system, input));
     for system in history.systems.values_mut() {
         system.reports_digests = true;
     }
-    evaluate(&history, all()).into_iter().map(|f| (f.name, f)).collect()
+    checks.finish(&history).into_iter().map(|f| (f.name, f)).collect()
 }
 
 /// Returns the result of the check `name` on the events of [`script`] after `mutate`.
@@ -931,8 +932,8 @@ proptest! {
         let script = Script { load_end: Nanos::from_millis(9000), gap: Duration::from_millis(60), ..script() };
         let mut events = script.events();
         apply_mutations(&mut events, &mutations);
-        let history = History::new(script.header(), events);
-        let found = evaluate(&history, all());
+        let history = History::new(script.header(), events.clone());
+        let found = evaluate(script.header(), events, all());
         prop_assert_eq!(found.len(), all().len());
         let rows = firedrill_recovery::rows(&history);
         prop_assert!(rows.iter().all(|row| row.bound_ms.is_finite()));

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, DeviceEvent, HarnessKind, History, Outcome, Phase, SessionChange, SystemView},
+    history::{Class, DeviceEvent, HarnessKind, History, Input, Name, Outcome, Phase, SessionChange, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, Policy, describe};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, delivery::PerDevice, describe};
 
 /// A shard is stuck only if at least this many operations had no success.
 const ATTEMPTS_MIN: u64 = 10;
@@ -31,6 +31,28 @@ impl Checker for Liveness {
         }
     }
 
+    fn monitor(&self) -> Option<Monitor> {
+        // Per device, its highest sequence, and the one that its last session change reported as current.
+        let mut devices = PerDevice::<(u64, Option<u64>)>::default();
+        let mut current_at_timeout = None;
+        Some(Box::new(move |input, history, system, tally| match (input, input.on_device()) {
+            (_, Some((_, device, event))) => {
+                let (shown, current) = devices.of(device);
+                match event {
+                    DeviceEvent::Entry(entry) => *shown = entry.sequence.max(*shown),
+                    DeviceEvent::Session(SessionChange::Current { sequence, .. }) => *current = Some(*sequence),
+                    DeviceEvent::Session(_) => *current = None,
+                }
+            }
+            (Input::Harness(HarnessKind::NotDrained), _) => {
+                let current = devices.0.iter().filter(|(shown, current)| *current >= Some(*shown));
+                current_at_timeout.get_or_insert(current.count());
+            }
+            (Input::End, _) => check_drained(history, system, current_at_timeout.unwrap_or(0), tally),
+            _ => {}
+        }))
+    }
+
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         // Failures say nothing about recovery unless the service reached its steady state and the load ran to its end.
         let starts = |phase| history.phases.start(phase);
@@ -42,13 +64,11 @@ impl Checker for Liveness {
         let Some(healed) = last_heal(history, system, disturbed) else {
             return;
         };
-        let mut shards: BTreeMap<(Class, &str), (u64, bool)> = BTreeMap::new();
-        for operation in &system.operations {
-            if operation.intended >= healed && operation.intended < load_end {
-                let shard = shards.entry((operation.class, &operation.shard)).or_default();
-                shard.0 += 1;
-                shard.1 |= operation.outcome == Outcome::Ok;
-            }
+        let mut shards: BTreeMap<(Class, &Name), (u64, bool)> = BTreeMap::new();
+        for operation in system.operations_in(healed..load_end) {
+            let shard = shards.entry((operation.class, operation.shard)).or_default();
+            shard.0 += 1;
+            shard.1 |= operation.outcome == Outcome::Ok;
         }
         for ((class, shard), (total, succeeded)) in shards {
             if succeeded {
@@ -59,12 +79,11 @@ impl Checker for Liveness {
             } else if total >= ATTEMPTS_MIN {
                 tally.add_assertions(1);
                 tally.violated(healed, || {
-                    let shard = if shard.is_empty() { "the service" } else { shard };
+                    let shard = if shard.is_empty() { "the service" } else { shard.as_str() };
                     format!("none of {total} operations ({}) on {shard} succeeded from the last heal at {} to the end of the load at {}{}", class.name(), describe::timestamp(healed), describe::timestamp(load_end), describe::why_not_recovered(history, system, None))
                 });
             }
         }
-        check_drained(history, system, healed, tally);
     }
 }
 
@@ -78,12 +97,14 @@ fn last_heal(history: &History, system: &SystemView, disturbed: Nanos) -> Option
     Some(ends?.into_iter().max().unwrap_or(disturbed))
 }
 
-fn check_drained(history: &History, system: &SystemView, healed: Nanos, tally: &mut CheckAccumulator) {
+/// `current` devices had a stream, and had been reported up to date on it, when the drain timed out.
+fn check_drained(history: &History, system: &SystemView, current: usize, tally: &mut CheckAccumulator) {
+    let disturbed = history.phases.start(Phase::Drain).and(history.phases.start(Phase::Disturb));
+    let Some(healed) = disturbed.and_then(|at| last_heal(history, system, at)) else { return };
     let timeout = history.harness.iter().find(|e| e.kind == HarnessKind::NotDrained);
-    let pending = system.deliveries().filter(|d| d.is_due() && d.delivered.is_none());
     let Some(timeout) = timeout else { return };
     tally.add_assertions(1);
-    let missing = pending.count();
+    let missing = system.missing_deliveries().count();
     if missing > 0 {
         tally.violated(timeout.at, || {
             format!(
@@ -94,7 +115,7 @@ fn check_drained(history: &History, system: &SystemView, healed: Nanos, tally: &
         });
         return;
     }
-    let behind = not_current(system, timeout.at);
+    let behind = system.devices.len() - current;
     // With several systems, the drain timeout may belong to another one.
     if behind > 0 || history.systems.len() == 1 {
         tally.inconclusive(|| {
@@ -105,20 +126,4 @@ fn check_drained(history: &History, system: &SystemView, healed: Nanos, tally: &
             )
         });
     }
-}
-
-/// Counts the devices that, at `at`, had no stream or had not been reported up to date on it.
-fn not_current(system: &SystemView, at: Nanos) -> usize {
-    // Per device, its highest sequence, and the one that its last session change reported as current.
-    let mut devices: BTreeMap<(u64, u32), (u64, Option<u64>)> = BTreeMap::new();
-    for (_, device, event) in system.device_events().take_while(|(when, ..)| *when <= at) {
-        let (shown, current) = devices.entry(device).or_default();
-        match event {
-            DeviceEvent::Entry(entry) => *shown = entry.sequence.max(*shown),
-            DeviceEvent::Session(SessionChange::Current { sequence, .. }) => *current = Some(*sequence),
-            DeviceEvent::Session(_) => *current = None,
-        }
-    }
-    let settled = devices.values().filter(|(shown, current)| *current >= Some(*shown));
-    system.devices.len() - settled.count()
 }

@@ -17,7 +17,7 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) fn check_any_served<'a>(
     history: &History,
     system: &SystemView,
-    requested: impl Iterator<Item = &'a Attempt>,
+    requested: impl Iterator<Item = Attempt<'a>>,
     (moved, until): (Nanos, Nanos),
     tally: &mut CheckAccumulator,
     describe: impl FnOnce() -> (String, String),
@@ -28,12 +28,16 @@ pub(crate) fn check_any_served<'a>(
         let ended = fault.ended().map_or(Nanos(u64::MAX), |at| at.plus(SERVE_TIMEOUT));
         fault.effective.is_some_and(|effective| effective < until) && ended > moved && !is_move(history, fault)
     });
-    let requested: Vec<_> = requested.filter(|it| it.sent > moved && it.done <= until).collect();
-    if disturbed || due > until || !requested.iter().any(|it| it.done >= due) {
+    if disturbed || due > until {
         return;
     }
-    tally.add_assertions(1);
-    if requested.iter().all(|it| it.outcome != Outcome::Ok) {
+    let (mut is_due, mut is_served) = (false, false);
+    let mut requested = requested.filter(|it| it.sent > moved && it.done <= until);
+    while !(is_due && is_served) && let Some(it) = requested.next() {
+        (is_due, is_served) = (is_due || it.done >= due, is_served || it.outcome == Outcome::Ok);
+    }
+    tally.add_assertions(is_due.into());
+    if is_due && !is_served {
         tally.violated(due, || {
             let (what, why) = describe();
             let (moved, until) = (describe::timestamp(moved), describe::timestamp(until));

@@ -1,11 +1,8 @@
 //! Checks that a stream resumed from a cursor neither skips nor repeats entries.
 
-use firedrill_core::{
-    base::LookupMap,
-    history::{DeviceEvent, History, LOST_REASON_GAP, SessionChange, SystemView},
-};
+use firedrill_core::history::{DeviceEvent, History, LOST_REASON_GAP, SessionChange, SystemView};
 
-use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, delivery::PerDevice, describe};
 
 pub(crate) struct BadResume;
 
@@ -22,12 +19,12 @@ impl Checker for BadResume {
         Requirement::Cursors.into()
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        tally.if_not_exercised("no device received anything after reconnecting");
+    fn monitor(&self) -> Option<Monitor> {
         // Per device, the cursor that it has just resumed from, and the incarnation of its last entry.
-        let mut streams: LookupMap<(u64, u32), (Option<u64>, Option<u64>)> = LookupMap::default();
-        for (at, (user, device), event) in system.device_events() {
-            let (cursor, incarnation) = streams.entry((user, device)).or_default();
+let mut streams = PerDevice::<(Option<u64>, Option<u64>)>::default();
+Some(Box::new(move |input, _, _, tally| {
+let Some((at, device, event)) = input.on_device() else { return };
+let (cursor, incarnation) = streams.of(device);
             match event {
                 DeviceEvent::Session(SessionChange::Connected { after, connection }) if *connection > 1 => {
                     *cursor = Some(*after);
@@ -35,12 +32,12 @@ impl Checker for BadResume {
                 DeviceEvent::Session(SessionChange::Current { .. }) => {}
                 // The device discarded the first entry because it was not the next in sequence.
                 DeviceEvent::Session(SessionChange::Lost { reason }) if reason == LOST_REASON_GAP => {
-                    let Some(after) = cursor.take() else { continue };
+                    let Some(after) = cursor.take() else { return };
                     tally.add_assertions(1);
                     tally.violated(at, || {
                         format!(
                             "{} resumed after sequence {after} and detected a gap at {}: the resume skipped entries",
-                            describe::device(user, device),
+                            describe::device(device.user, device.device),
                             describe::timestamp(at)
                         )
                     });
@@ -50,7 +47,7 @@ impl Checker for BadResume {
                     let before = incarnation.replace(shown.incarnation);
                     let same = before.is_none_or(|before| before == shown.incarnation);
                     let Some(after) = cursor.take().filter(|_| same) else {
-                        continue;
+                        return;
                     };
                     tally.add_assertions(1);
                     if shown.sequence != after.saturating_add(1) {
@@ -58,7 +55,7 @@ impl Checker for BadResume {
                             let how = if shown.sequence > after { "skipped" } else { "repeated" };
                             format!(
                                 "{} resumed after sequence {after} and first received {} at {}: the resume {how} entries",
-                                describe::device(user, device),
+                                describe::device(device.user, device.device),
                                 shown.sequence,
                                 describe::timestamp(at)
                             )
@@ -66,6 +63,10 @@ impl Checker for BadResume {
                     }
                 }
             }
-        }
+}))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no device received anything after reconnecting");
     }
 }

@@ -1,8 +1,8 @@
 //! Checks that a message is observed with its original sender and log.
 
-use firedrill_core::history::{History, ID_SET, SystemView};
+use firedrill_core::history::{History, ID_SET, Input, SystemView};
 
-use crate::{CheckAccumulator, Checker, describe, durability::sightings};
+use crate::{CheckAccumulator, Checker, Monitor, describe};
 
 pub(crate) struct Misattributed;
 
@@ -15,23 +15,23 @@ impl Checker for Misattributed {
         "a message keeps its sender and its conversation"
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn monitor(&self) -> Option<Monitor> {
+Some(Box::new(|input, _, _, tally| {
+    let Input::Sighting(sighting) = input else { return };
+    let Some(sent) = sighting.write.as_ref().filter(|_| *sighting.log != ID_SET) else { return };
+    tally.add_assertions(1);
+    let mismatch = if sent.author != sighting.author {
+        format!("attributed to user {}", sighting.author)
+    } else if sent.log != sighting.log {
+        format!("in {} instead of {}", sighting.log, sent.log)
+    } else {
+        return;
+    };
+    tally.violated(sighting.at, || format!("{} was {}, {mismatch}", describe::message(sent), describe::sighting(sighting)));
+}))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed");
-        for sighting in sightings::all(system).filter(|it| it.log != ID_SET) {
-            let Some(sent) = sighting.item.and_then(|item| system.items.get(&item)) else {
-                continue;
-            };
-            tally.add_assertions(1);
-            let mismatch = if sent.author != sighting.author {
-                format!("attributed to user {}", sighting.author)
-            } else if sent.log != sighting.log {
-                format!("in {} instead of {}", sighting.log, sent.log)
-            } else {
-                continue;
-            };
-            tally.violated(sighting.at, || {
-                format!("{} was {}, {mismatch}", describe::message(sent), sighting.describe())
-            });
-        }
     }
 }

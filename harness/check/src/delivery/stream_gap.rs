@@ -4,12 +4,9 @@
 //! higher ones as a gap. On a gap it closes the stream and resumes from its cursor, which is how gaps appear in the
 //! history.
 
-use firedrill_core::{
-    base::LookupMap,
-    history::{DeviceEvent, History, LOST_REASON_GAP, SessionChange, SystemView},
-};
+use firedrill_core::history::{DeviceEvent, History, LOST_REASON_GAP, SessionChange, SystemView};
 
-use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, delivery::PerDevice, describe};
 
 pub(crate) struct StreamGap;
 
@@ -26,12 +23,12 @@ impl Checker for StreamGap {
         Requirement::Cursors.into()
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        tally.if_not_exercised("no message was delivered");
+    fn monitor(&self) -> Option<Monitor> {
         // Per device, the highest sequence so far, and the incarnation of its last entry.
-        let mut streams: LookupMap<(u64, u32), (Option<u64>, Option<u64>)> = LookupMap::default();
-        for (at, (user, device), event) in system.device_events() {
-            let (last, incarnation) = streams.entry((user, device)).or_default();
+let mut streams = PerDevice::<(Option<u64>, Option<u64>)>::default();
+Some(Box::new(move |input, _, _, tally| {
+let Some((at, device, event)) = input.on_device() else { return };
+let (last, incarnation) = streams.of(device);
             match event {
                 // The first connection's cursor is where this device's stream starts.
                 DeviceEvent::Session(SessionChange::Connected { after, .. }) => *last = last.or(Some(*after)),
@@ -40,7 +37,7 @@ impl Checker for StreamGap {
                     tally.violated(at, || {
                         format!(
                             "{} detected a gap after sequence {} and closed its stream at {}",
-                            describe::device(user, device),
+                            describe::device(device.user, device.device),
                             last.unwrap_or(0),
                             describe::timestamp(at)
                         )
@@ -51,13 +48,13 @@ impl Checker for StreamGap {
                     let earlier = incarnation.replace(shown.incarnation);
                     let before = last.filter(|_| earlier.is_none_or(|earlier| earlier == shown.incarnation));
                     *last = before.max(Some(shown.sequence));
-                    let Some(before) = before else { continue };
+                    let Some(before) = before else { return };
                     tally.add_assertions(1);
                     if shown.sequence > before.saturating_add(1) {
                         tally.violated(at, || {
                             format!(
                                 "{} received sequence {} at {} directly after {before}",
-                                describe::device(user, device),
+                                describe::device(device.user, device.device),
                                 shown.sequence,
                                 describe::timestamp(at)
                             )
@@ -65,6 +62,10 @@ impl Checker for StreamGap {
                     }
                 }
             }
-        }
+}))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no message was delivered");
     }
 }

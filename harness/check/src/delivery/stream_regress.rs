@@ -2,14 +2,11 @@
 //! al., 1994). Each incarnation is a separate stream. A new connection may start with duplicates, which the device
 //! discards, but nothing may repeat within one connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use firedrill_core::{
-    base::{LookupMap, LookupSet},
-    history::{DeviceEvent, History, SystemView},
-};
+use firedrill_core::{base::Nanos, history::{Device, DeviceEvent, Entry, History, SystemView}};
 
-use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, delivery::PerDevice, describe};
 
 pub(crate) struct StreamRegress;
 
@@ -26,90 +23,69 @@ impl Checker for StreamRegress {
         Requirement::Cursors.into()
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn monitor(&self) -> Option<Monitor> {
+let mut streams = PerDevice::<Stream>::default();
+Some(Box::new(move |input, _, _, tally| {
+    if let Some((at, device, DeviceEvent::Entry(entry))) = input.on_device() {
+        streams.of(device).check(at, device, entry, tally);
+    }
+}))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was delivered");
-        let repeated = check_sequences(system, tally);
-        if !repeated.is_empty() {
-            check_contents(system, &repeated, tally);
-        }
     }
 }
 
-/// An account, its device, an incarnation and a sequence number.
-type Slot = (u64, u32, u64, u64);
+/// How many entries of a stream are remembered. A correct resume repeats far fewer.
+const REMEMBERED: usize = 1024;
 
 #[derive(Default)]
 struct Stream {
-    /// The highest sequence of each incarnation.
-    highest: BTreeMap<u64, u64>,
+    incarnations: BTreeMap<u64, Incarnation>,
     /// The connection, incarnation and sequence of the last entry received.
     previous: Option<(u32, u64, u64)>,
 }
 
-/// Checks that sequence numbers increase. Returns the slots that a device may have received more than once.
-fn check_sequences(system: &SystemView, tally: &mut CheckAccumulator) -> LookupSet<Slot> {
-    let mut streams: LookupMap<(u64, u32), Stream> = LookupMap::default();
-    let mut repeated = LookupSet::default();
-    for (at, (user, device), event) in system.device_events() {
-        let DeviceEvent::Entry(shown) = event else { continue };
-        tally.add_assertions(1);
-        let stream = streams.entry((user, device)).or_default();
-        let last = stream.highest.entry(shown.incarnation).or_default();
-        let previous = stream
-            .previous
-            .replace((shown.connection, shown.incarnation, shown.sequence));
-        let previous = previous.filter(|it| (it.0, it.1) == (shown.connection, shown.incarnation));
-        if let Some((.., before)) = previous.filter(|it| shown.sequence <= it.2) {
-            tally.violated(at, || {
-                format!(
-                    "{} was sent sequence {} at {} after {before} on the same connection",
-                    describe::device(user, device),
-                    shown.sequence,
-                    describe::timestamp(at)
-                )
-            });
-        } else if !shown.repeated_on_wire && shown.sequence <= *last {
-            tally.violated(at, || {
-                format!(
-                    "{} accepted sequence {} at {} after {last}",
-                    describe::device(user, device),
-                    shown.sequence,
-                    describe::timestamp(at)
-                )
-            });
-        }
-        if shown.sequence <= *last {
-            repeated.insert((user, device, shown.incarnation, shown.sequence));
-        }
-        *last = shown.sequence.max(*last);
-    }
-    repeated
+#[derive(Default)]
+struct Incarnation {
+    /// The sequence and item of the latest entries, sorted.
+    recent: VecDeque<(u64, Option<u64>)>,
+    /// The highest sequence that no longer fits there.
+    forgotten: Option<u64>,
 }
 
-/// Checks that each of the `repeated` slots always holds the same item.
-fn check_contents(system: &SystemView, repeated: &LookupSet<Slot>, tally: &mut CheckAccumulator) {
-    let mut items: LookupMap<Slot, Option<u64>> = LookupMap::default();
-    for (at, (user, device), event) in system.device_events() {
-        let DeviceEvent::Entry(shown) = event else { continue };
-        let slot = (user, device, shown.incarnation, shown.sequence);
-        if !repeated.contains(&slot) {
-            continue;
+impl Stream {
+    fn check(&mut self, at: Nanos, device: &Device, shown: Entry, tally: &mut CheckAccumulator) {
+        let (name, time, sequence) = (|| describe::device(device.user, device.device), || describe::timestamp(at), shown.sequence);
+        tally.add_assertions(1);
+        let Incarnation { recent, forgotten } = self.incarnations.entry(shown.incarnation).or_default();
+        let last = recent.back().map_or(0, |it| it.0);
+        let previous = self.previous.replace((shown.connection, shown.incarnation, sequence));
+        let previous = previous.filter(|it| (it.0, it.1) == (shown.connection, shown.incarnation));
+        if let Some((.., before)) = previous.filter(|it| sequence <= it.2) {
+            tally.violated(at, || format!("{} was sent sequence {sequence} at {} after {before} on the same connection", name(), time()));
+        } else if !shown.repeated_on_wire && sequence <= last {
+            tally.violated(at, || format!("{} accepted sequence {sequence} at {} after {last}", name(), time()));
         }
-        let before = *items.entry(slot).or_insert(shown.item);
-        if before != shown.item {
-            tally.violated(at, || {
-                let name = |item: Option<u64>| {
-                    item.map_or_else(|| "no readable message".to_owned(), |i| format!("message {i}"))
-                };
-                format!(
-                    "sequence {} of {} was {} and is {} at {}",
-                    shown.sequence,
-                    describe::device(user, device),
-                    name(before),
-                    name(shown.item),
-                    describe::timestamp(at)
-                )
-            });
+        let place = match sequence > last {
+            true => Err(recent.len()),
+            false => recent.binary_search_by_key(&sequence, |it| it.0),
+        };
+        match place {
+            Ok(place) if recent[place].1 != shown.item => tally.violated(at, || {
+                let content = |item: Option<u64>| item.map_or_else(|| "no readable message".to_owned(), |i| format!("message {i}"));
+                let (was, is) = (content(recent[place].1), content(shown.item));
+                format!("sequence {sequence} of {} was {was} and is {is} at {}", name(), time())
+            }),
+            Ok(_) => {}
+            Err(_) if Some(sequence) <= *forgotten => tally.inconclusive(|| {
+                format!("{} got sequence {sequence} again at {}, too far behind {last} to compare", name(), time())
+            }),
+            Err(place) => recent.insert(place, (sequence, shown.item)),
+        }
+        if recent.len() >= REMEMBERED {
+            *forgotten = recent.pop_front().map(|it| it.0);
         }
     }
 }

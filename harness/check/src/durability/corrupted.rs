@@ -1,8 +1,8 @@
 //! Checks that message bodies arrive unchanged. Each body carries its item id and hash.
 
-use firedrill_core::history::{History, ID_SET, SystemView};
+use firedrill_core::history::{History, ID_SET, Input, SystemView};
 
-use crate::{CheckAccumulator, Checker, describe, durability::sightings};
+use crate::{CheckAccumulator, Checker, Monitor, describe};
 
 pub(crate) struct Corrupted;
 
@@ -15,29 +15,23 @@ impl Checker for Corrupted {
         "a message body arrives unchanged"
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn monitor(&self) -> Option<Monitor> {
+Some(Box::new(|input, _, _, tally| {
+    let Input::Sighting(sighting) = input else { return };
+    if *sighting.log == ID_SET { return; }
+    tally.add_assertions(1);
+    if sighting.item.is_none() {
+        tally.violated(sighting.at, || format!("an unreadable body was {}", describe::sighting(sighting)));
+    } else if let Some(sent) = sighting.write.as_ref().filter(|it| it.hash != sighting.hash) {
+        tally.violated(sighting.at, || {
+            let (message, seen) = (describe::message(sent), describe::sighting(sighting));
+            format!("{message} was {seen} with hash {:016x} instead of {:016x}", sighting.hash, sent.hash)
+        });
+    }
+}))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed");
-        for sighting in sightings::all(system).filter(|it| it.log != ID_SET) {
-            tally.add_assertions(1);
-            match sighting.item {
-                None => tally.violated(sighting.at, || {
-                    format!("an unreadable body was {}", sighting.describe())
-                }),
-                Some(item) => {
-                    let Some(sent) = system.items.get(&item) else { continue };
-                    if sent.hash != sighting.hash {
-                        tally.violated(sighting.at, || {
-                            let message = describe::message(sent);
-                            format!(
-                                "{message} was {} with hash {:016x} instead of {:016x}",
-                                sighting.describe(),
-                                sighting.hash,
-                                sent.hash
-                            )
-                        });
-                    }
-                }
-            }
-        }
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::{
-    base::{LookupMap, Nanos},
+    base::Nanos,
     history::{ConsumerDrained, Delivery, History, NodeStatus, SystemView},
 };
 
@@ -52,43 +52,34 @@ impl DeliveryStatus {
     }
 }
 
-/// An index of what devices received, for classifying many deliveries.
+/// What the nodes and devices show at the end, for classifying many deliveries.
 pub struct DeliveryIndex<'a> {
-    /// The highest delivered position per user, device and log.
-    furthest: LookupMap<(u64, u32, &'a str), u64>,
+    /// `None` for a driver's consumer, whose positions show nothing.
+    devices: Option<&'a SystemView>,
     backlog_empty: bool,
     /// When the broker last reported that it had nothing left for the consumer.
     drained: Option<Nanos>,
 }
 
 impl<'a> DeliveryIndex<'a> {
-    /// Indexes the deliveries of `system`.
+    /// Gathers that evidence for `system`.
     pub fn of(history: &History, system: &'a SystemView) -> Self {
-        let mut furthest: LookupMap<(u64, u32, &str), u64> = LookupMap::default();
         let has_devices = !system.has_consumer();
-        let is_needed = has_devices
-            && system
-                .deliveries()
-                .any(|it| it.delivered.is_none() && it.item.position.is_some());
-        for shown in system.delivered.iter().filter(|s| is_needed && !s.repeated_on_wire) {
-            let known = furthest.entry((shown.user, shown.device, &shown.log)).or_default();
-            *known = (*known).max(shown.position);
-        }
         Self {
-            furthest,
+            devices: has_devices.then_some(system),
             backlog_empty: has_devices && is_backlog_empty(history, system),
             drained: system.events::<ConsumerDrained>().map(|event| event.at).max(),
         }
     }
 
     /// Returns the status of `delivery`.
-    pub fn status(&self, delivery: Delivery<'a>) -> DeliveryStatus {
+    pub fn status(&self, delivery: Delivery<'_>) -> DeliveryStatus {
         let item = delivery.item;
         if delivery.delivered.is_some() {
             return DeliveryStatus::Delivered;
         }
-        let later_position = self.furthest.get(&(delivery.user, delivery.device, item.log.as_str()));
-        match later_position.copied().zip(item.position) {
+        let stream = self.devices.and_then(|it| it.stream(delivery.user, delivery.device, item.log));
+        match stream.map(|it| it.furthest).zip(item.position) {
             Some((later_position, position)) if later_position > position => DeliveryStatus::Skipped {
                 position,
                 later_position,

@@ -6,7 +6,6 @@ pub(crate) mod delivery_status;
 pub(crate) mod duplicate_stored;
 pub(crate) mod lost_acked;
 pub(crate) mod phantom;
-pub(crate) mod sightings;
 pub(crate) mod stale;
 pub(crate) mod unseen;
 pub(crate) mod vanished;

@@ -1,8 +1,8 @@
 //! Checks that every observed message was sent (Adya's G1b; "garbage reads" in Jepsen's Elle).
 
-use firedrill_core::history::{History, Phase, SystemView};
+use firedrill_core::history::{History, Input, Phase, SystemView};
 
-use crate::{CheckAccumulator, Checker, durability::sightings};
+use crate::{CheckAccumulator, Checker, Monitor, describe};
 
 pub(crate) struct Phantom;
 
@@ -15,28 +15,21 @@ impl Checker for Phantom {
         "every observed message was sent"
     }
 
+    fn monitor(&self) -> Option<Monitor> {
+Some(Box::new(|input, _, _, tally| {
+    let Input::Sighting(sighting) = input else { return };
+    let Some(item) = sighting.item else { return };
+    tally.add_assertions(1);
+    if sighting.write.is_none() {
+        tally.violated(sighting.at, || format!("message {item} was {}, but was never sent", describe::sighting(sighting)));
+    }
+}))
+    }
+
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed");
-        // A send is recorded when it ends, so a truncated history lacks those that were in flight.
-        let complete = history.phases.start(Phase::TearDown).is_some();
-        for sighting in sightings::all(system) {
-            let Some(item) = sighting.item else { continue };
-            tally.add_assertions(1);
-            if system.items.contains_key(&item) {
-                continue;
-            }
-            if complete {
-                tally.violated(sighting.at, || {
-                    format!("message {item} was {}, but was never sent", sighting.describe())
-                });
-            } else {
-                tally.inconclusive(|| {
-                    format!(
-                        "message {item} was {}; the history is truncated and may lack its send",
-                        sighting.describe()
-                    )
-                });
-            }
-        }
+// A send is recorded when it ends, so a truncated history lacks those that were in flight.
+if history.phases.start(Phase::TearDown).is_none() { tally.doubt("the history is truncated and may lack its send"); }
+if system.late_write.is_some() { tally.doubt("its send may have been recorded later"); }
     }
 }

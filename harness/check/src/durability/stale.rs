@@ -4,12 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::{
-    base::{Nanos, millis, sort_nearly_sorted},
-    history::{History, ReadBack, SystemView},
-};
+use firedrill_core::{base::{IdSet, LookupMap, Nanos, millis, sort_nearly_sorted}, history::{History, StoredRead, SystemView}};
 
-use crate::{CheckAccumulator, Checker, describe, item_table::ItemSequence};
+use crate::{CheckAccumulator, Checker, describe};
 
 pub(crate) struct Stale;
 
@@ -24,7 +21,7 @@ impl Checker for Stale {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no acknowledged write was covered by a read and present in a later one");
-        let mut logs: BTreeMap<&str, (Vec<&ReadBack>, AckedWrites)> = BTreeMap::new();
+        let mut logs: BTreeMap<&str, (Vec<&StoredRead>, AckedWrites)> = BTreeMap::new();
         for read in system.reads.iter().filter(|r| r.complete) {
             logs.entry(&read.log).or_default().0.push(read);
         }
@@ -32,16 +29,15 @@ impl Checker for Stale {
         if logs.is_empty() {
             return;
         }
-        for item in system.items.values() {
+        for item in system.items() {
             if let (Some(at), Some(position)) = (item.acked, item.position)
                 && let Some((_, acked)) = logs.get_mut(item.log.as_str())
             {
                 acked.by_position.push((position, item.item, at));
             }
         }
-        let mut sets = [(); 2].map(|()| ItemSequence::new(&system.items));
         for (reads, acked) in logs.into_values() {
-            check_log(system, &acked.indexed(), &reads, &mut sets, tally);
+            check_log(system, &acked.indexed(), &reads, tally);
         }
     }
 }
@@ -79,33 +75,20 @@ impl AckedWrites {
     }
 }
 
-/// Checks the reads of one log. `reads` must be sorted by start time. The two sets are scratch space.
-fn check_log(
-    system: &SystemView,
-    acked: &AckedWrites,
-    reads: &[&ReadBack],
-    [contents, later]: &mut [ItemSequence<'_>; 2],
-    tally: &mut CheckAccumulator,
-) {
-    // Filled from the last read backwards, so the items of all reads after a given one form a prefix.
-    later.clear();
-    let mut count_from = vec![0; reads.len() + 1];
-    for (number, read) in reads.iter().enumerate().rev() {
-        let ids = read.items.iter().filter_map(|found| found.item);
-        count_from[number] = count_from[number + 1] + ids.filter(|id| later.insert(*id)).count();
-    }
+/// Checks the reads of one log. `reads` must be sorted by start time.
+fn check_log(system: &SystemView, acked: &AckedWrites, reads: &[&StoredRead], tally: &mut CheckAccumulator) {
+    let last_read: LookupMap<u64, Nanos> = reads.iter().flat_map(|read| read.ids().map(|id| (id, read.began))).collect();
     for read in reads {
-        let in_later_reads = count_from[reads.partition_point(|other| other.began <= read.began)];
-        contents.reset(read.items.iter().filter_map(|found| found.item));
+        let contents: IdSet = read.ids().collect();
         for (item, at) in acked.required(read.after.unwrap_or(0), read.began) {
             // A write that no later read contains is lost or undecided, not stale.
-            if later.index_of(item).is_none_or(|index| index >= in_later_reads) {
+            if last_read.get(&item).is_none_or(|began| *began <= read.began) {
                 continue;
             }
             tally.add_assertions(1);
-            if contents.index_of(item).is_none() {
+            if !contents.contains(item) {
                 tally.violated(at, || {
-                    let has = |later: &&&ReadBack| later.items.iter().any(|found| found.item == Some(item));
+                    let has = |later: &&&StoredRead| later.ids().any(|id| id == item);
                     let late = reads.iter().filter(|later| later.began > read.began).find(has);
                     let late = late.map_or(0.0, |later| millis(later.began.since(at)));
                     let message = describe::message_by_id(system, item);

@@ -18,18 +18,12 @@ impl Checker for Unseen {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no acknowledged message had a recipient device");
-        let mut missing = 0;
-        let mut example = None;
-        for delivery in system.deliveries().filter(|d| d.is_due()) {
-            tally.add_assertions(1);
-            if delivery.delivered.is_none() {
-                missing += 1;
-                example = example.or(Some(delivery));
-            }
-        }
-        if let Some(delivery) = example {
+        tally.add_assertions(system.totals.due);
+        let mut pending = system.missing_deliveries();
+        if let Some(delivery) = pending.next() {
+            let missing = 1 + pending.count();
             let device = describe::device(delivery.user, delivery.device);
-            let message = describe::message(delivery.item);
+            let message = describe::message(&delivery.item);
             tally.inconclusive(|| {
                 format!("{missing} deliveries were still pending at the end, such as {message} to {device}")
             });

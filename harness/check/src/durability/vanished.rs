@@ -1,12 +1,9 @@
 //! Checks that a message that was read or delivered once, acknowledged or not, is still in the final read (monotonic
 //! reads: Terry et al., Session Guarantees for Weakly Consistent Replicated Data, 1994).
 
-use firedrill_core::{
-    base::LookupMap,
-    history::{History, ReadBack, SystemView},
-};
+use firedrill_core::{base::{IdSet, LookupMap, Nanos}, history::{Device, History, Name, StoredRead, SystemView}};
 
-use crate::{CheckAccumulator, Checker, describe, item_table::ItemTable};
+use crate::{CheckAccumulator, Checker, describe};
 
 pub(crate) struct Vanished;
 
@@ -21,68 +18,38 @@ impl Checker for Vanished {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed before a complete read");
-        let reads = system.final_reads();
-        let reads: LookupMap<&str, (u32, &ReadBack)> =
-            (0..).zip(reads).map(|(n, (log, read))| (log, (n, read))).collect();
-        let mut known = Sightings {
-            first: ItemTable::new(&system.items),
-            others: LookupMap::default(),
-        };
-        for (read, chunk) in system.final_read_chunks() {
-            if let Some((number, _)) = reads.get(read.log.as_str()) {
-                for item in chunk.iter().filter_map(|it| it.item) {
-                    known.of(item, *number).is_stored = true;
-                }
-            }
-        }
-        let delivered = system.delivered.iter();
-        let delivered = delivered.filter_map(|it| Some((it.log.as_str(), it.item?, it.at, Some((it.user, it.device)))));
-        let read = system.read_chunks().flat_map(|(read, chunk)| {
-            let items = chunk.iter();
-            items.filter_map(|it| Some((read.log.as_str(), it.item?, read.ended, None)))
+let finals: LookupMap<u32, &StoredRead> = system.final_reads().into_values().map(|it| (it.log.id(), it)).collect();
+if finals.is_empty() { return; }
+let is_before_final = |log: &Name, at| finals.get(&log.id()).is_some_and(|read| at <= read.began);
+let mut check = |item, log: &Name, at: Nanos, device: Option<&Device>| {
+    tally.add_assertions(1);
+    if !system.is_in_final_read(item, log) {
+        tally.violated(at, || {
+            let delivered = |it: &Device| format!("delivered to {}", describe::device(it.user, it.device));
+            let how = device.map_or_else(|| "read".to_owned(), delivered);
+            let message = describe::message_by_id(system, item);
+            format!("{message} was {how} at {}, but is not in the complete read of {log} at {}", describe::timestamp(at), describe::timestamp(finals[&log.id()].began))
         });
-        for (log, item, at, device) in delivered.chain(read) {
-            let Some((number, read)) = reads.get(log) else { continue };
-            let Status { is_stored, is_checked } = known.of(item, *number);
-            if read.began < at || std::mem::replace(is_checked, true) {
-                continue;
-            }
-            tally.add_assertions(1);
-            if !*is_stored {
-                tally.violated(at, || {
-                    let delivered = |(user, device)| format!("delivered to {}", describe::device(user, device));
-                    let how = device.map_or_else(|| "read".to_owned(), delivered);
-                    let message = describe::message_by_id(system, item);
-                    format!(
-                        "{message} was {how} at {}, but is not in the complete read of {log} at {}",
-                        describe::timestamp(at),
-                        describe::timestamp(read.began)
-                    )
-                });
-            }
+    }
+};
+// Each item is checked once per log, at its first delivery or else its first read.
+let mut firsts = Vec::new();
+system.for_each_arrived_item(|arrivals| {
+    firsts.clear();
+    firsts.extend(arrivals.iter().filter(|it| is_before_final(it.log, it.at)).copied());
+    firsts.sort_by_key(|it| (it.log.id(), it.at));
+    firsts.dedup_by_key(|it| it.log.id());
+    firsts.iter().for_each(|it| check(it.item, it.log, it.at, Some(it.device)));
+});
+let mut checked: LookupMap<u32, IdSet> = LookupMap::default();
+for read in system.reads.iter().filter(|it| is_before_final(&it.log, it.ended)) {
+    let checked = checked.entry(read.log.id()).or_default();
+    for item in read.ids().filter(|item| checked.insert(*item)) {
+        let mut arrivals = system.arrivals_of_id(item).into_iter();
+        if !arrivals.any(|it| *it.log == read.log && is_before_final(it.log, it.at)) {
+            check(item, &read.log, read.ended, None);
         }
     }
 }
-
-/// What is known about an item in one log.
-#[derive(Clone, Copy, Default)]
-struct Status {
-    /// Whether it is in the final read.
-    is_stored: bool,
-    is_checked: bool,
-}
-
-/// The status of each item by the number of the log. A correct system shows an item in only one log.
-struct Sightings<'a> {
-    first: ItemTable<'a, Option<(u32, Status)>>,
-    others: LookupMap<(u64, u32), Status>,
-}
-
-impl Sightings<'_> {
-    fn of(&mut self, item: u64, log: u32) -> &mut Status {
-        match self.first.get_mut(item).get_or_insert((log, Status::default())) {
-            (first, status) if *first == log => status,
-            _ => self.others.entry((item, log)).or_default(),
-        }
     }
 }

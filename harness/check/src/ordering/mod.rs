@@ -2,5 +2,4 @@
 
 pub(crate) mod causal_reorder;
 pub(crate) mod divergent_order;
-pub(crate) mod order;
 pub(crate) mod sender_reorder;

@@ -1,15 +1,9 @@
 //! Checks FIFO order per sender: a message sent after another was acknowledged is never seen before it (Hadzilacos and
 //! Toueg, 1994). Concurrent sends have no required order.
 
-use firedrill_core::{
-    base::{LookupMap, Nanos},
-    history::{History, SystemView},
-};
+use firedrill_core::{base::{LookupMap, Nanos}, history::{History, Input, SystemView}};
 
-use crate::{
-    CheckAccumulator, Checker, Policy, Requirement, describe,
-    ordering::order::{self, Order},
-};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, describe};
 
 pub(crate) struct SenderReorder;
 
@@ -26,54 +20,29 @@ impl Checker for SenderReorder {
         Requirement::Order.into()
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        tally.if_not_exercised("no observer saw two messages from the same device in one conversation");
-        let send = |id| {
-            system.items.get(&id).map(|item| Write {
-                session: item.session,
-                sent: item.sent,
-                acked: item.acked.unwrap_or(Nanos(u64::MAX)),
-            })
-        };
-        for order in order::on_devices(system, send) {
-            check_order(system, &order, tally);
-        }
-        for order in order::in_reads(system, send) {
-            check_order(system, &order, tally);
-        }
+    fn monitor(&self) -> Option<Monitor> {
+// Per order and sender, the most recently sent message seen so far.
+let mut latest: LookupMap<(usize, u64), (Nanos, u64)> = LookupMap::default();
+Some(Box::new(move |input, _, system, tally| {
+    let (Input::Sighting(seen) | Input::Stored(seen)) = input else { return };
+    let (Some(order), Some(write)) = (seen.order, &seen.write) else { return };
+    let Some((sent, before)) = latest.get_mut(&(order, write.session)) else {
+        latest.insert((order, write.session), (write.sent, write.item));
+        return;
+    };
+    tally.add_assertions(1);
+    if write.acked.is_some_and(|acked| acked < *sent) {
+        tally.violated(seen.at, || {
+            format!("{} saw {} before {}, which its sender had sent first", describe::observer(seen), describe::message_by_id(system, *before), describe::message(write))
+        });
     }
-}
+    if write.sent > *sent {
+        (*sent, *before) = (write.sent, write.item);
+    }
+}))
+    }
 
-#[derive(Clone, Copy)]
-struct Write {
-    session: u64,
-    sent: Nanos,
-    /// The maximum if it was never acknowledged.
-    acked: Nanos,
-}
-
-fn check_order(system: &SystemView, order: &Order<'_, Option<Write>>, tally: &mut CheckAccumulator) {
-    // Per sender, the most recently sent message seen so far.
-    let mut latest: LookupMap<u64, (Nanos, u64)> = LookupMap::default();
-    for seen in &order.items {
-        let Some(write) = seen.details else { continue };
-        let Some((sent, before)) = latest.get_mut(&write.session) else {
-            latest.insert(write.session, (write.sent, seen.item));
-            continue;
-        };
-        tally.add_assertions(1);
-        if write.acked < *sent {
-            tally.violated(seen.at, || {
-                format!(
-                    "{} saw {} before {}, which its sender had sent first",
-                    order.observer,
-                    describe::message_by_id(system, *before),
-                    describe::message_by_id(system, seen.item)
-                )
-            });
-        }
-        if write.sent > *sent {
-            (*sent, *before) = (write.sent, seen.item);
-        }
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no observer saw two messages from the same device in one conversation");
     }
 }

@@ -64,10 +64,10 @@ fn evaluate_with(
     }
     let mut header = script.header();
     edit_plan(&mut header.plan);
-    let history = History::new(header, events);
+    let history = History::new(header.clone(), events.clone());
     let results = node_results(&history, &history.systems["main"]);
     let states = results.iter().map(|it| it.state).collect();
-    let found = crate::evaluate(&history, &[&crate::availability::node_recovery::NodeRecovery]);
+    let found = crate::evaluate(header, events, &[&crate::availability::node_recovery::NodeRecovery]);
     (found[0].clone(), states)
 }
 

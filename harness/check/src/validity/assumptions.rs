@@ -9,12 +9,9 @@
 
 use std::time::Duration;
 
-use firedrill_core::{
-    base::{IdSet, LookupMap, Nanos, sort_nearly_sorted},
-    history::{Class, History, Phase, SessionChange, SystemView},
-};
+use firedrill_core::{base::{LookupMap, Nanos}, history::{History, Input, Operation, Phase, SessionChange, SystemView}};
 
-use crate::{CheckAccumulator, Checker, Policy, describe};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, describe};
 
 /// A timer may fire this much early.
 const EARLY_MAX: Duration = Duration::from_millis(1);
@@ -38,24 +35,21 @@ impl Checker for Assumptions {
         }
     }
 
+    fn monitor(&self) -> Option<Monitor> {
+        Some(Box::new(|input, _, _, tally| {
+            if let Input::Attempt { event, previous, .. } = input {
+                check_times(event, *previous, tally);
+            }
+        }))
+    }
+
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.add_assertions(1);
-        if let Some(item) = system.item_conflicts.first() {
+        if let Some(item) = system.item_conflict {
             tally.inconclusive(|| format!("two operations use the item id {item}"));
         }
-        for attempt in &system.attempts {
-            if attempt.done < attempt.sent || attempt.sent.plus(EARLY_MAX) < attempt.intended {
-                tally.inconclusive(|| {
-                    format!(
-                        "operation {} has timestamps out of order: scheduled {}, sent {}, done {}",
-                        attempt.id,
-                        describe::timestamp(attempt.intended),
-                        describe::timestamp(attempt.sent),
-                        describe::timestamp(attempt.done)
-                    )
-                });
-                break;
-            }
+        if let Some(item) = system.late_write {
+            tally.inconclusive(|| format!("message {item} was observed long before its write was recorded, so not every check covers it"));
         }
         let phases = history.phases.all();
         if let Some(pair) = phases.windows(2).find(|pair| pair[1].0 <= pair[0].0) {
@@ -65,27 +59,21 @@ impl Checker for Assumptions {
             tally.inconclusive(|| "the history is truncated before the end of the run".to_owned());
         }
         empty_at_start(system, tally);
-        one_attempt_at_a_time(system, tally);
         one_stream_at_a_time(system, tally);
     }
 }
 
 /// Checks that no log entry predates the run.
 fn empty_at_start(system: &SystemView, tally: &mut CheckAccumulator) {
-    for read in system.reads.iter().filter(|read| read.complete) {
-        let written_by_run = |item: &Option<u64>| item.is_some_and(|item| system.items.contains_key(&item));
-        let first = read
-            .items
-            .iter()
-            .filter(|it| written_by_run(&it.item))
-            .map(|it| it.position)
-            .min();
-        let older = read
-            .items
-            .iter()
-            .find(|it| !written_by_run(&it.item) && first.is_none_or(|first| it.position < first));
-        // An incremental read does not cover the start of the log.
-        if let Some(older) = older.filter(|_| read.after.is_none()) {
+    // An incremental read does not cover the start of the log.
+    for read in system.reads.iter().filter(|read| read.is_full()) {
+        let is_written = |item: Option<u64>| item.is_some_and(|it| system.is_stored(it) || system.item(it).is_some());
+        let mut foreign = read.items().filter(|it| !is_written(it.item)).peekable();
+        if foreign.peek().is_none() {
+            continue;
+        }
+        let first = read.items().filter(|it| is_written(it.item)).map(|it| it.position).min();
+        if let Some(older) = foreign.find(|it| first.is_none_or(|first| it.position < first)) {
             tally.inconclusive(|| {
                 format!(
                     "the system was not empty, or invented data: position {} of {} holds an item that this run \
@@ -97,29 +85,18 @@ fn empty_at_start(system: &SystemView, tally: &mut CheckAccumulator) {
     }
 }
 
-/// Checks that the attempts of an operation do not overlap.
-fn one_attempt_at_a_time(system: &SystemView, tally: &mut CheckAccumulator) {
-    let mut ended: LookupMap<(Class, u64), (u32, Nanos)> = LookupMap::default();
-    let retried = system.operations.iter().filter(|it| it.attempts > 1);
-    let retried: IdSet = retried.map(|it| it.id).collect();
-    let mut attempts: Vec<_> = system.attempts.iter().filter(|it| retried.contains(it.id)).collect();
-    sort_nearly_sorted(&mut attempts, |it| (it.sent, it.attempt));
-    for attempt in attempts {
-        let before = ended.insert((attempt.class, attempt.id), (attempt.attempt, attempt.done));
-        let Some((number, done)) = before else { continue };
-        if attempt.sent < done || attempt.attempt <= number {
-            tally.inconclusive(|| {
-                format!(
-                    "overlapping attempts: attempt {} of operation {} was sent at {}, but attempt {number} \
-                     ended at {}",
-                    attempt.attempt,
-                    attempt.id,
-                    describe::timestamp(attempt.sent),
-                    describe::timestamp(done)
-                )
-            });
-            return;
-        }
+/// Checks that an attempt's times are in order, and that it follows the `previous` attempt's number and end.
+fn check_times(attempt: &Operation, previous: Option<(u32, Nanos)>, tally: &mut CheckAccumulator) {
+    if attempt.done < attempt.sent || attempt.sent.plus(EARLY_MAX) < attempt.intended {
+        tally.inconclusive(|| {
+            let [intended, sent, done] = [attempt.intended, attempt.sent, attempt.done].map(describe::timestamp);
+            format!("operation {} has timestamps out of order: scheduled {intended}, sent {sent}, done {done}", attempt.id)
+        });
+    }
+    if let Some((number, done)) = previous.filter(|(number, done)| attempt.sent < *done || attempt.attempt <= *number) {
+        tally.inconclusive(|| {
+            format!("overlapping attempts: attempt {} of operation {} was sent at {}, but attempt {number} ended at {}", attempt.attempt, attempt.id, describe::timestamp(attempt.sent), describe::timestamp(done))
+        });
     }
 }
 

@@ -380,6 +380,9 @@ impl HistoryBuilder {
             extension::all().iter().for_each(|it| it.finish(system));
             system.run_audit();
         }
+        for system in self.history.systems.values() {
+            observer(&self.history, system, &Input::End);
+        }
         self.history
     }
 }

@@ -30,6 +30,8 @@ pub enum Input<'a> {
     Process(&'a ProcessEvent),
     /// The harness noted something. This is ordered with what devices experience.
     Harness(HarnessKind),
+    /// The history is finished.
+    End,
 }
 
 /// One observation of a message body.

@@ -11,6 +11,7 @@ mod audit;
 #[doc(hidden)]
 pub mod build;
 mod builder;
+mod codec;
 mod custom;
 mod deliveries;
 mod driver;
@@ -18,7 +19,6 @@ mod error_code;
 mod event;
 mod extension;
 mod fault_effects;
-mod fields;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod fixture;
@@ -29,11 +29,13 @@ mod late_ack;
 mod migration;
 mod name;
 mod nodes;
-mod open_enum;
 mod operations;
 mod placement;
 mod pods;
 mod queue;
+#[cfg(any(test, feature = "testing"))]
+#[doc(hidden)]
+pub mod raw;
 mod reader;
 mod reads;
 mod recorder;
@@ -55,6 +57,7 @@ pub use crate::{
 };
 pub use audit::Totals;
 pub use builder::{HistoryBuilder, Observer};
+pub use codec::RecordError;
 pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };
@@ -88,4 +91,6 @@ pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
 pub use crate::{register_history_extension, register_payload};
 
 /// The name of the history file in a run directory.
-pub const FILE_NAME: &str = "history.jsonl.zst";
+pub const FILE_NAME: &str = "history.bin.zst";
+/// The name of the history file in formats up to v3, which are refused.
+pub const OLD_FILE_NAME: &str = "history.jsonl.zst";

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
+    time::Duration,
 };
 
 use smallvec::SmallVec;
@@ -215,6 +216,8 @@ pub(super) struct Operations {
     groups: LookupMap<u64, BTreeMap<String, String>>,
     /// The operation of each item whose id is not that of its operation.
     writers: LookupMap<u64, u64>,
+    /// The longest distance between the scheduled time of an operation and a time of one of its attempts.
+    longest: Duration,
     lowest_item: Option<u64>,
     /// Whether the item with the lowest id is addressed to a driver's consumer.
     pub(super) is_consumed: bool,
@@ -327,6 +330,8 @@ impl SystemView {
             table.retries.put(attempt.as_retry(row.attempts));
             row.merge(&attempt);
         }
+        let distances = [row.sent, row.finished].map(|at| Duration::from_nanos(at.0.abs_diff(row.intended.0).saturating_add(1)));
+        table.longest = table.longest.max(distances[0]).max(distances[1]);
         let block = table.rows.put(row.encode());
         table
             .spans
@@ -523,6 +528,13 @@ impl SystemView {
                     labels: &table.labels[narrow(labels) as usize].0,
                 })
         })
+    }
+
+    /// Returns the attempts that were sent after `from` and had ended by `to`.
+    pub fn attempts_between(&self, from: Nanos, to: Nanos) -> impl Iterator<Item = Attempt<'_>> + Clone {
+        let longest = self.operations.longest;
+        let near = self.attempts_in(from.minus(longest)..to.plus(longest));
+        near.filter(move |it| it.sent > from && it.done <= to)
     }
 
     /// Returns the attempts whose subject is neither an item nor empty, in the order recorded. It reads no others.

@@ -18,7 +18,7 @@ use firedrill_check::{
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class, Delivered, Event, History, Operation, Outcome, ReadBack, SessionChange, Subject,
+        Class, Delivered, Event, Operation, Outcome, ReadBack, SessionChange, Subject,
         fixture::{apply_mutations, delivered_mut, op_mut, script, set_backlog},
         synthetic::{Effect, OutageSpec, Script},
     },
@@ -30,8 +30,7 @@ use crate::{history::ChatSubject, workload::class};
 fn findings(script: &Script, events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
     let mut header = script.header();
     header.plan.systems[0].kind = "messaging".into();
-    let history = History::new(header, events);
-    evaluate(&history, all()).into_iter().map(|f| (f.name, f)).collect()
+    evaluate(header, events, all()).into_iter().map(|f| (f.name, f)).collect()
 }
 
 /// Returns the events of `script`, with a sign-up of each user before and after the load.

@@ -10,7 +10,7 @@ use firedrill_check::{Finding, all, evaluate};
 use firedrill_core::{
     base::Nanos,
     history::{
-        Event, Header, History, Notification, ReadItem, SessionChange, SessionEvent, Subject,
+        Event, Header, Notification, ReadItem, SessionChange, SessionEvent, Subject,
         fixture::{DEVICES, Fixture},
     },
 };
@@ -187,6 +187,5 @@ pub(super) fn header() -> Header {
 
 /// Runs every check on the events of a fixture.
 pub(super) fn run_checks(events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
-    let history = History::new(header(), events);
-    evaluate(&history, all()).into_iter().map(|f| (f.name, f)).collect()
+    evaluate(header(), events, all()).into_iter().map(|f| (f.name, f)).collect()
 }

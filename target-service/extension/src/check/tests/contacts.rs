@@ -73,8 +73,7 @@ fn valid_events() -> Vec<Event> {
 }
 
 fn run_check(events: Vec<Event>) -> Finding {
-    let history = History::new(header(), events);
-    evaluate(&history, &[&PhantomContact]).remove(0)
+    evaluate(header(), events, &[&PhantomContact]).remove(0)
 }
 
 /// Checks the valid history after applying `mutate`.
