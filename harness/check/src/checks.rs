@@ -44,10 +44,14 @@ fn with_parts(checker: &'static dyn Checker) -> impl Iterator<Item = &'static dy
 impl SystemChecks {
     fn new(checkers: &[&'static dyn Checker], system: &SystemView) -> Self {
         let indexed = checkers.iter().copied().enumerate();
-        let monitors = indexed.clone().flat_map(|(index, it)| with_parts(it).filter_map(move |it| Some((index, it.monitor()?))));
+        let monitors = indexed
+            .clone()
+            .flat_map(|(index, it)| with_parts(it).filter_map(move |it| Some((index, it.monitor()?))));
         let stands = indexed.filter(|(_, it)| {
             let policy = it.policy();
-            !policy.depends_on_speed && !policy.attributes_outages && guarantee::excuse(system, policy.requires).is_none()
+            !policy.depends_on_speed
+                && !policy.attributes_outages
+                && guarantee::excuse(system, policy.requires).is_none()
         });
         Self {
             name: system.name.clone(),
@@ -62,7 +66,10 @@ impl Checks {
     /// Starts these checks.
     #[must_use]
     pub const fn new(checkers: Vec<&'static dyn Checker>) -> Self {
-        Self { checkers, systems: Vec::new() }
+        Self {
+            checkers,
+            systems: Vec::new(),
+        }
     }
 
     /// Returns the checks, in the order of their findings.
@@ -72,10 +79,13 @@ impl Checks {
     }
 
     fn index_of(&mut self, system: &SystemView) -> usize {
-        self.systems.iter().position(|it| it.name == system.name).unwrap_or_else(|| {
-            self.systems.push(SystemChecks::new(&self.checkers, system));
-            self.systems.len() - 1
-        })
+        self.systems
+            .iter()
+            .position(|it| it.name == system.name)
+            .unwrap_or_else(|| {
+                self.systems.push(SystemChecks::new(&self.checkers, system));
+                self.systems.len() - 1
+            })
     }
 
     /// Passes an input of a [`HistoryBuilder`] to the monitors.
@@ -93,8 +103,15 @@ impl Checks {
         let mut found = Vec::new();
         for system in &mut self.systems {
             system.unreported.retain(|index| {
-                let Some((at, text)) = system.tallies[*index].earliest.clone() else { return true };
-                found.push(Violated { at, system: system.name.clone(), check: self.checkers[*index].name(), text });
+                let Some((at, text)) = system.tallies[*index].earliest.clone() else {
+                    return true;
+                };
+                found.push(Violated {
+                    at,
+                    system: system.name.clone(),
+                    check: self.checkers[*index].name(),
+                    text,
+                });
                 false
             });
         }
@@ -120,7 +137,9 @@ impl Checks {
             }
         }
         let findings = findings.into_iter().zip(&self.checkers);
-        findings.map(|(found, it)| found.unwrap_or_else(|| CheckAccumulator::default().finding(it.name()))).collect()
+        findings
+            .map(|(found, it)| found.unwrap_or_else(|| CheckAccumulator::default().finding(it.name())))
+            .collect()
     }
 }
 
@@ -128,6 +147,8 @@ impl Checks {
 #[must_use]
 pub fn evaluate(header: Header, events: Vec<Event>, checkers: &[&'static dyn Checker]) -> Vec<Finding> {
     let mut checks = Checks::new(checkers.to_vec());
-    let history = HistoryBuilder::fold(header, events, &mut |history, system, input| checks.observe(history, system, input));
+    let history = HistoryBuilder::fold(header, events, &mut |history, system, input| {
+        checks.observe(history, system, input)
+    });
     checks.finish(&history)
 }

@@ -57,7 +57,9 @@ pub fn message(item: &Item<'_>) -> String {
 /// Describes a message by item id, with details if the run sent it.
 #[must_use]
 pub fn message_by_id(system: &SystemView, item: u64) -> String {
-    system.item(item).map_or_else(|| format!("message {item}"), |it| message(&it))
+    system
+        .item(item)
+        .map_or_else(|| format!("message {item}"), |it| message(&it))
 }
 
 /// Describes where and when a message was observed.

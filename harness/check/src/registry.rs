@@ -88,4 +88,3 @@ pub fn registered_names() -> Vec<&'static str> {
 pub(crate) fn parts_of(name: &str) -> impl Iterator<Item = &'static dyn Checker> {
     CHECKERS.iter().copied().filter(move |it| it.part_of() == Some(name))
 }
-

@@ -13,8 +13,8 @@ use std::{
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class, Delivered, Event, FaultChange, HarnessEvent, HarnessKind, History, HistoryBuilder, LOST_REASON_GAP, Observed, Outcome,
-        Phase, ProcessChange, ProcessEvent, ReadBack, SessionChange, Subject,
+        Class, Delivered, Event, FaultChange, HarnessEvent, HarnessKind, History, HistoryBuilder, LOST_REASON_GAP,
+        Observed, Outcome, Phase, ProcessChange, ProcessEvent, ReadBack, SessionChange, Subject,
         build::{self, connected, current},
         fixture::{Fixture, apply_mutations, delivered_mut, each, fault_mut, op_mut, read_mut, script, set_backlog},
         synthetic::{Effect, OutageSpec, Script},
@@ -29,7 +29,9 @@ use crate::{
 
 fn findings(script: &Script, events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
     let mut checks = Checks::new(all().to_vec());
-    let mut history = HistoryBuilder::fold(script.header(), events, &mut |history, system, input| checks.observe(history, system, input));
+    let mut history = HistoryBuilder::fold(script.header(), events, &mut |history, system, input| {
+        checks.observe(history, system, input)
+    });
     for system in history.systems.values_mut() {
         system.reports_digests = true;
     }

@@ -76,8 +76,7 @@ impl Checker for BlastRadius {
         };
         tally.if_not_exercised("every shard with enough operations was affected by a fault");
         let mut bystanders: BTreeMap<(&str, &str), LossCounts> = BTreeMap::new();
-        for operation in system.operations_in(steady..history.load_end()).filter(is_by_user)
-        {
+        for operation in system.operations_in(steady..history.load_end()).filter(is_by_user) {
             let groups = system.session_groups.get(&operation.session);
             let mut groups = groups.into_iter().flatten();
             let unknown = operation.shard.is_empty() && !affected.shards.is_empty();

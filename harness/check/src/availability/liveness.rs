@@ -35,21 +35,23 @@ impl Checker for Liveness {
         // Per device, its highest sequence, and the one that its last session change reported as current.
         let mut devices = PerDevice::<(u64, Option<u64>)>::default();
         let mut current_at_timeout = None;
-        Some(Box::new(move |input, history, system, tally| match (input, input.on_device()) {
-            (_, Some((_, device, event))) => {
-                let (shown, current) = devices.of(device);
-                match event {
-                    DeviceEvent::Entry(entry) => *shown = entry.sequence.max(*shown),
-                    DeviceEvent::Session(SessionChange::Current { sequence, .. }) => *current = Some(*sequence),
-                    DeviceEvent::Session(_) => *current = None,
+        Some(Box::new(move |input, history, system, tally| {
+            match (input, input.on_device()) {
+                (_, Some((_, device, event))) => {
+                    let (shown, current) = devices.of(device);
+                    match event {
+                        DeviceEvent::Entry(entry) => *shown = entry.sequence.max(*shown),
+                        DeviceEvent::Session(SessionChange::Current { sequence, .. }) => *current = Some(*sequence),
+                        DeviceEvent::Session(_) => *current = None,
+                    }
                 }
+                (Input::Harness(HarnessKind::NotDrained), _) => {
+                    let current = devices.0.iter().filter(|(shown, current)| *current >= Some(*shown));
+                    current_at_timeout.get_or_insert(current.count());
+                }
+                (Input::End, _) => check_drained(history, system, current_at_timeout.unwrap_or(0), tally),
+                _ => {}
             }
-            (Input::Harness(HarnessKind::NotDrained), _) => {
-                let current = devices.0.iter().filter(|(shown, current)| *current >= Some(*shown));
-                current_at_timeout.get_or_insert(current.count());
-            }
-            (Input::End, _) => check_drained(history, system, current_at_timeout.unwrap_or(0), tally),
-            _ => {}
         }))
     }
 
@@ -99,8 +101,13 @@ fn last_heal(history: &History, system: &SystemView, disturbed: Nanos) -> Option
 
 /// `current` devices had a stream, and had been reported up to date on it, when the drain timed out.
 fn check_drained(history: &History, system: &SystemView, current: usize, tally: &mut CheckAccumulator) {
-    let disturbed = history.phases.start(Phase::Drain).and(history.phases.start(Phase::Disturb));
-    let Some(healed) = disturbed.and_then(|at| last_heal(history, system, at)) else { return };
+    let disturbed = history
+        .phases
+        .start(Phase::Drain)
+        .and(history.phases.start(Phase::Disturb));
+    let Some(healed) = disturbed.and_then(|at| last_heal(history, system, at)) else {
+        return;
+    };
     let timeout = history.harness.iter().find(|e| e.kind == HarnessKind::NotDrained);
     let Some(timeout) = timeout else { return };
     tally.add_assertions(1);

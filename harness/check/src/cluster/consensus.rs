@@ -6,9 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use firedrill_core::{base::{LookupMap, Nanos}, history::{GroupStatus, History, Input, Observed, Phase, ProcessChange, SystemView}};
+use firedrill_core::{
+    base::{LookupMap, Nanos},
+    history::{GroupStatus, History, Input, Observed, Phase, ProcessChange, SystemView},
+};
 
-use crate::{CheckAccumulator, Checker, Monitor, cluster::{group_reports, ownership}, describe};
+use crate::{
+    CheckAccumulator, Checker, Monitor,
+    cluster::{group_reports, ownership},
+    describe,
+};
 
 /// More status requests than this are never in flight to one node.
 const OVERLAP_MAX: usize = 32;
@@ -59,7 +66,13 @@ struct GroupReports {
 impl GroupReports {
     /// Checks that each term has one leader. A restore reuses terms from the backup, so each incarnation is checked
     /// separately.
-    fn check_one_leader_per_term(&mut self, incarnation: usize, observed: &Observed, group: &GroupStatus, tally: &mut CheckAccumulator) {
+    fn check_one_leader_per_term(
+        &mut self,
+        incarnation: usize,
+        observed: &Observed,
+        group: &GroupStatus,
+        tally: &mut CheckAccumulator,
+    ) {
         if !group.leader {
             return;
         }
@@ -69,27 +82,53 @@ impl GroupReports {
         if *first != observed.node {
             tally.violated(observed.at, || {
                 let [since, at] = [*since, observed.at].map(describe::timestamp);
-                format!("{first} and {} both led {} in term {} ({since} and {at})", observed.node, group.group, group.term)
+                format!(
+                    "{first} and {} both led {} in term {} ({since} and {at})",
+                    observed.node, group.group, group.term
+                )
             });
         }
     }
 
     /// Checks that the commit index never decreases. A restarted process may report less until it catches up, and a
     /// replica that moves back to a node starts empty.
-    fn check_commit_monotonic(&mut self, history: &History, system: &SystemView, observed: &Observed, group: &GroupStatus, tally: &mut CheckAccumulator) {
-        let (node, known) = (observed.node.as_str(), self.commits.entry(observed.node.clone()).or_default());
+    fn check_commit_monotonic(
+        &mut self,
+        history: &History,
+        system: &SystemView,
+        observed: &Observed,
+        group: &GroupStatus,
+        tally: &mut CheckAccumulator,
+    ) {
+        let (node, known) = (
+            observed.node.as_str(),
+            self.commits.entry(observed.node.clone()).or_default(),
+        );
         tally.add_assertions(1);
         // Status requests can overlap, so an older report may be recorded later.
-        let earlier = known.iter().rfind(|(at, _)| *at <= observed.requested.unwrap_or(observed.at));
+        let earlier = known
+            .iter()
+            .rfind(|(at, _)| *at <= observed.requested.unwrap_or(observed.at));
         if let Some(&(earlier, before)) = earlier.filter(|(_, commit)| group.commit < *commit) {
             let is_between = |at: &Nanos| earlier < *at && *at <= observed.at;
-            let mut processes = system.processes.iter().filter(|it| it.node == node && is_between(&it.at));
-            let has_restarted = processes.any(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Ended { .. }));
-            let has_moved_in = || ownership::arrivals(history, system).get(&(node, group.group.as_str())).is_some_and(|it| it.iter().any(is_between));
+            let mut processes = system
+                .processes
+                .iter()
+                .filter(|it| it.node == node && is_between(&it.at));
+            let has_restarted =
+                processes.any(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Ended { .. }));
+            let has_moved_in = || {
+                ownership::arrivals(history, system)
+                    .get(&(node, group.group.as_str()))
+                    .is_some_and(|it| it.iter().any(is_between))
+            };
             if !has_restarted && !has_moved_in() {
                 tally.violated(observed.at, || {
                     let [earlier, at] = [earlier, observed.at].map(describe::timestamp);
-                    format!("{node} reported commit index {before} for {} at {earlier}, but {} at {at}", group.group, group.commit)
+                    format!(
+                        "{node} reported commit index {before} for {} at {earlier}, but {} at {at}",
+                        group.group, group.commit
+                    )
                 });
             }
         }
@@ -103,10 +142,16 @@ impl GroupReports {
             return;
         }
         tally.add_assertions(1);
-        let (digest, node) = self.digests.entry(group.applied).or_insert_with(|| (group.digest, observed.node.clone()));
+        let (digest, node) = self
+            .digests
+            .entry(group.applied)
+            .or_insert_with(|| (group.digest, observed.node.clone()));
         if *digest != group.digest {
             tally.violated(observed.at, || {
-                format!("{node} and {} differ in {} at index {}: digest {digest:016x} and {:016x}", observed.node, group.group, group.applied, group.digest)
+                format!(
+                    "{node} and {} differ in {} at index {}: digest {digest:016x} and {:016x}",
+                    observed.node, group.group, group.applied, group.digest
+                )
             });
         }
     }

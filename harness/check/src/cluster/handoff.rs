@@ -67,7 +67,8 @@ pub(crate) fn check_served_by_leader(history: &History, system: &SystemView, tal
     let (term_reports, leaders) = term_reports(system);
     let restores = history.restores(system);
     for handoff in all.iter().filter(|handoff| completed(handoff.it)) {
-        let requested = system.attempts_in(handoff.ended..Nanos(u64::MAX))
+        let requested = system
+            .attempts_in(handoff.ended..Nanos(u64::MAX))
             .filter(|op| op.shard == handoff.to && op.outcome == Outcome::Ok && op.class.info().requires_owner)
             // An operation that overlaps a handoff may be served by a different shard.
             .filter(|op| op.intended > handoff.ended && !all.iter().any(|other| other.overlaps(op)))

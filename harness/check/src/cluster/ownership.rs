@@ -220,9 +220,9 @@ fn replaced_clusters(system: &SystemView) -> Vec<ReplacedCluster<'_>> {
 
 /// Checks that a replaced cluster serves no more requests.
 fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'_>, tally: &mut CheckAccumulator) {
-    let requested = system.attempts_between(left.at, Nanos(u64::MAX)).filter(|attempt| {
-        attempt.outcome == Outcome::Ok && attempt.class.info().requires_owner
-    });
+    let requested = system
+        .attempts_between(left.at, Nanos(u64::MAX))
+        .filter(|attempt| attempt.outcome == Outcome::Ok && attempt.class.info().requires_owner);
     for attempt in requested {
         let Some(responder) = attempt.answered_by.as_deref() else {
             continue;
@@ -300,7 +300,8 @@ fn check_old_owner_stops_leading(system: &SystemView, moved: &CompletedMove<'_>,
 
 fn check_available(history: &History, system: &SystemView, moved: &CompletedMove<'_>, tally: &mut CheckAccumulator) {
     let until = history.load_end().min(moved.back);
-    let requested = system.attempts_between(moved.done, until)
+    let requested = system
+        .attempts_between(moved.done, until)
         .filter(|it| it.shard == moved.it.group && it.class.info().requires_owner);
     check_any_served(history, system, requested, (moved.done, until), tally, || {
         (moved.it.group.clone(), moved.describe())

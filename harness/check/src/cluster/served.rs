@@ -33,7 +33,9 @@ pub(crate) fn check_any_served<'a>(
     }
     let (mut is_due, mut is_served) = (false, false);
     let mut requested = requested.filter(|it| it.sent > moved && it.done <= until);
-    while !(is_due && is_served) && let Some(it) = requested.next() {
+    while !(is_due && is_served)
+        && let Some(it) = requested.next()
+    {
         (is_due, is_served) = (is_due || it.done >= due, is_served || it.outcome == Outcome::Ok);
     }
     tally.add_assertions(is_due.into());

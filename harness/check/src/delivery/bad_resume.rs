@@ -21,10 +21,12 @@ impl Checker for BadResume {
 
     fn monitor(&self) -> Option<Monitor> {
         // Per device, the cursor that it has just resumed from, and the incarnation of its last entry.
-let mut streams = PerDevice::<(Option<u64>, Option<u64>)>::default();
-Some(Box::new(move |input, _, _, tally| {
-let Some((at, device, event)) = input.on_device() else { return };
-let (cursor, incarnation) = streams.of(device);
+        let mut streams = PerDevice::<(Option<u64>, Option<u64>)>::default();
+        Some(Box::new(move |input, _, _, tally| {
+            let Some((at, device, event)) = input.on_device() else {
+                return;
+            };
+            let (cursor, incarnation) = streams.of(device);
             match event {
                 DeviceEvent::Session(SessionChange::Connected { after, connection }) if *connection > 1 => {
                     *cursor = Some(*after);
@@ -63,7 +65,7 @@ let (cursor, incarnation) = streams.of(device);
                     }
                 }
             }
-}))
+        }))
     }
 
     fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {

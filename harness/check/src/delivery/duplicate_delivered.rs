@@ -20,17 +20,28 @@ impl Checker for DuplicateDelivered {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-Some(Box::new(|input, _, system, tally| {
-    let Input::Sighting(sighting) = input else { return };
-    let Source::Delivery { device, entry, earlier } = sighting.source else { return };
-    let Some(item) = entry.item.filter(|_| !entry.repeated_on_wire) else { return };
-    tally.add_assertions(1);
-    if let Some(earlier) = earlier {
-        tally.violated(sighting.at, || {
-            format!("{} was delivered to {} at {} and again at {} (sequence {})", describe::message_by_id(system, item), describe::device(device.user, device.device), describe::timestamp(earlier.min(sighting.at)), describe::timestamp(earlier.max(sighting.at)), entry.sequence)
-        });
-    }
-}))
+        Some(Box::new(|input, _, system, tally| {
+            let Input::Sighting(sighting) = input else { return };
+            let Source::Delivery { device, entry, earlier } = sighting.source else {
+                return;
+            };
+            let Some(item) = entry.item.filter(|_| !entry.repeated_on_wire) else {
+                return;
+            };
+            tally.add_assertions(1);
+            if let Some(earlier) = earlier {
+                tally.violated(sighting.at, || {
+                    format!(
+                        "{} was delivered to {} at {} and again at {} (sequence {})",
+                        describe::message_by_id(system, item),
+                        describe::device(device.user, device.device),
+                        describe::timestamp(earlier.min(sighting.at)),
+                        describe::timestamp(earlier.max(sighting.at)),
+                        entry.sequence
+                    )
+                });
+            }
+        }))
     }
 
     fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {

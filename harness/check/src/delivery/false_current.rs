@@ -6,7 +6,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use firedrill_core::{base::{LookupSet, Nanos}, history::{Device, DeviceEvent, History, Input, SessionChange, Sighting, Source, SystemView}};
+use firedrill_core::{
+    base::{LookupSet, Nanos},
+    history::{Device, DeviceEvent, History, Input, SessionChange, Sighting, Source, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, Monitor, delivery::PerDevice, describe};
 
@@ -35,38 +38,50 @@ impl Checker for FalseCurrent {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-let mut devices = PerDevice::<Progress>::default();
-Some(Box::new(move |input, _, system, tally| {
-    let Some((at, device, event)) = input.on_device() else { return };
-    let known = devices.of(device);
-    match event {
-        DeviceEvent::Entry(entry) => {
-            let furthest = known.furthest.entry(entry.incarnation).or_default();
-            *furthest = entry.sequence.max(*furthest);
-            if let Input::Sighting(sighting) = input {
-                note_delivery(&mut devices, system, sighting);
-            }
-        }
-        DeviceEvent::Session(SessionChange::Current { sequence, incarnation }) => {
-            let report = || {
-                let device = describe::device(device.user, device.device);
-                format!("{device} was reported up to date at {}", describe::timestamp(at))
+        let mut devices = PerDevice::<Progress>::default();
+        Some(Box::new(move |input, _, system, tally| {
+            let Some((at, device, event)) = input.on_device() else {
+                return;
             };
-            tally.add_assertions(1);
-            let shown = known.furthest.get(incarnation).copied().unwrap_or(0);
-            if *sequence < shown {
-                tally.violated(at, || format!("{} with sequence {sequence}, but had already received {shown}", report()));
+            let known = devices.of(device);
+            match event {
+                DeviceEvent::Entry(entry) => {
+                    let furthest = known.furthest.entry(entry.incarnation).or_default();
+                    *furthest = entry.sequence.max(*furthest);
+                    if let Input::Sighting(sighting) = input {
+                        note_delivery(&mut devices, system, sighting);
+                    }
+                }
+                DeviceEvent::Session(SessionChange::Current { sequence, incarnation }) => {
+                    let report = || {
+                        let device = describe::device(device.user, device.device);
+                        format!("{device} was reported up to date at {}", describe::timestamp(at))
+                    };
+                    tally.add_assertions(1);
+                    let shown = known.furthest.get(incarnation).copied().unwrap_or(0);
+                    if *sequence < shown {
+                        tally.violated(at, || {
+                            format!(
+                                "{} with sequence {sequence}, but had already received {shown}",
+                                report()
+                            )
+                        });
+                    }
+                    if let Some((first, item)) = known.first_missing(system, device, at) {
+                        tally.violated(at, || {
+                            format!(
+                                "{} without {}, which another device of the account received at {}",
+                                report(),
+                                describe::message_by_id(system, item),
+                                describe::timestamp(first)
+                            )
+                        });
+                    }
+                }
+                DeviceEvent::Session(SessionChange::Lost { .. }) => known.disconnected_at = at,
+                DeviceEvent::Session(_) => {}
             }
-            if let Some((first, item)) = known.first_missing(system, device, at) {
-                tally.violated(at, || {
-                    format!("{} without {}, which another device of the account received at {}", report(), describe::message_by_id(system, item), describe::timestamp(first))
-                });
-            }
-        }
-        DeviceEvent::Session(SessionChange::Lost { .. }) => known.disconnected_at = at,
-        DeviceEvent::Session(_) => {}
-    }
-}))
+        }))
     }
 
     fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
@@ -76,17 +91,32 @@ Some(Box::new(move |input, _, system, tally| {
 
 /// The first device of an account that receives a message leaves the others behind.
 fn note_delivery(devices: &mut PerDevice<Progress>, system: &SystemView, sighting: &Sighting<'_>) {
-    let (Source::Delivery { device, entry, earlier: None }, Some(item)) = (sighting.source, &sighting.write) else { return };
+    let (
+        Source::Delivery {
+            device,
+            entry,
+            earlier: None,
+        },
+        Some(item),
+    ) = (sighting.source, &sighting.write)
+    else {
+        return;
+    };
     let is_addressed = item.group || item.recipients.contains(&device.user);
     if entry.repeated_on_wire || !is_addressed || !device.expects(item) {
         return;
     }
     let own = devices.of(device);
     if own.missing.remove(&item.item) {
-        while own.behind.front().is_some_and(|it| !own.missing.contains(&it.1)) { own.behind.pop_front(); }
+        while own.behind.front().is_some_and(|it| !own.missing.contains(&it.1)) {
+            own.behind.pop_front();
+        }
         return;
     }
-    for other in system.devices_of(device.user).filter(|it| it.index != device.index && it.expects(item)) {
+    for other in system
+        .devices_of(device.user)
+        .filter(|it| it.index != device.index && it.expects(item))
+    {
         let other = devices.of(other);
         other.missing.insert(item.item);
         other.behind.push_back((sighting.at, item.item));

@@ -16,19 +16,27 @@ impl Checker for Misattributed {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-Some(Box::new(|input, _, _, tally| {
-    let Input::Sighting(sighting) = input else { return };
-    let Some(sent) = sighting.write.as_ref().filter(|_| *sighting.log != ID_SET) else { return };
-    tally.add_assertions(1);
-    let mismatch = if sent.author != sighting.author {
-        format!("attributed to user {}", sighting.author)
-    } else if sent.log != sighting.log {
-        format!("in {} instead of {}", sighting.log, sent.log)
-    } else {
-        return;
-    };
-    tally.violated(sighting.at, || format!("{} was {}, {mismatch}", describe::message(sent), describe::sighting(sighting)));
-}))
+        Some(Box::new(|input, _, _, tally| {
+            let Input::Sighting(sighting) = input else { return };
+            let Some(sent) = sighting.write.as_ref().filter(|_| *sighting.log != ID_SET) else {
+                return;
+            };
+            tally.add_assertions(1);
+            let mismatch = if sent.author != sighting.author {
+                format!("attributed to user {}", sighting.author)
+            } else if sent.log != sighting.log {
+                format!("in {} instead of {}", sighting.log, sent.log)
+            } else {
+                return;
+            };
+            tally.violated(sighting.at, || {
+                format!(
+                    "{} was {}, {mismatch}",
+                    describe::message(sent),
+                    describe::sighting(sighting)
+                )
+            });
+        }))
     }
 
     fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {

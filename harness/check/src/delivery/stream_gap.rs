@@ -25,10 +25,12 @@ impl Checker for StreamGap {
 
     fn monitor(&self) -> Option<Monitor> {
         // Per device, the highest sequence so far, and the incarnation of its last entry.
-let mut streams = PerDevice::<(Option<u64>, Option<u64>)>::default();
-Some(Box::new(move |input, _, _, tally| {
-let Some((at, device, event)) = input.on_device() else { return };
-let (last, incarnation) = streams.of(device);
+        let mut streams = PerDevice::<(Option<u64>, Option<u64>)>::default();
+        Some(Box::new(move |input, _, _, tally| {
+            let Some((at, device, event)) = input.on_device() else {
+                return;
+            };
+            let (last, incarnation) = streams.of(device);
             match event {
                 // The first connection's cursor is where this device's stream starts.
                 DeviceEvent::Session(SessionChange::Connected { after, .. }) => *last = last.or(Some(*after)),
@@ -62,7 +64,7 @@ let (last, incarnation) = streams.of(device);
                     }
                 }
             }
-}))
+        }))
     }
 
     fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {

@@ -4,7 +4,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use firedrill_core::{base::Nanos, history::{Device, DeviceEvent, Entry, History, SystemView}};
+use firedrill_core::{
+    base::Nanos,
+    history::{Device, DeviceEvent, Entry, History, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, delivery::PerDevice, describe};
 
@@ -24,12 +27,12 @@ impl Checker for StreamRegress {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-let mut streams = PerDevice::<Stream>::default();
-Some(Box::new(move |input, _, _, tally| {
-    if let Some((at, device, DeviceEvent::Entry(entry))) = input.on_device() {
-        streams.of(device).check(at, device, entry, tally);
-    }
-}))
+        let mut streams = PerDevice::<Stream>::default();
+        Some(Box::new(move |input, _, _, tally| {
+            if let Some((at, device, DeviceEvent::Entry(entry))) = input.on_device() {
+                streams.of(device).check(at, device, entry, tally);
+            }
+        }))
     }
 
     fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
@@ -57,16 +60,28 @@ struct Incarnation {
 
 impl Stream {
     fn check(&mut self, at: Nanos, device: &Device, shown: Entry, tally: &mut CheckAccumulator) {
-        let (name, time, sequence) = (|| describe::device(device.user, device.device), || describe::timestamp(at), shown.sequence);
+        let (name, time, sequence) = (
+            || describe::device(device.user, device.device),
+            || describe::timestamp(at),
+            shown.sequence,
+        );
         tally.add_assertions(1);
         let Incarnation { recent, forgotten } = self.incarnations.entry(shown.incarnation).or_default();
         let last = recent.back().map_or(0, |it| it.0);
         let previous = self.previous.replace((shown.connection, shown.incarnation, sequence));
         let previous = previous.filter(|it| (it.0, it.1) == (shown.connection, shown.incarnation));
         if let Some((.., before)) = previous.filter(|it| sequence <= it.2) {
-            tally.violated(at, || format!("{} was sent sequence {sequence} at {} after {before} on the same connection", name(), time()));
+            tally.violated(at, || {
+                format!(
+                    "{} was sent sequence {sequence} at {} after {before} on the same connection",
+                    name(),
+                    time()
+                )
+            });
         } else if !shown.repeated_on_wire && sequence <= last {
-            tally.violated(at, || format!("{} accepted sequence {sequence} at {} after {last}", name(), time()));
+            tally.violated(at, || {
+                format!("{} accepted sequence {sequence} at {} after {last}", name(), time())
+            });
         }
         let place = match sequence > last {
             true => Err(recent.len()),
@@ -74,13 +89,19 @@ impl Stream {
         };
         match place {
             Ok(place) if recent[place].1 != shown.item => tally.violated(at, || {
-                let content = |item: Option<u64>| item.map_or_else(|| "no readable message".to_owned(), |i| format!("message {i}"));
+                let content = |item: Option<u64>| {
+                    item.map_or_else(|| "no readable message".to_owned(), |i| format!("message {i}"))
+                };
                 let (was, is) = (content(recent[place].1), content(shown.item));
                 format!("sequence {sequence} of {} was {was} and is {is} at {}", name(), time())
             }),
             Ok(_) => {}
             Err(_) if Some(sequence) <= *forgotten => tally.inconclusive(|| {
-                format!("{} got sequence {sequence} again at {}, too far behind {last} to compare", name(), time())
+                format!(
+                    "{} got sequence {sequence} again at {}, too far behind {last} to compare",
+                    name(),
+                    time()
+                )
             }),
             Err(place) => recent.insert(place, (sequence, shown.item)),
         }

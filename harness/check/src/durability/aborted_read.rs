@@ -16,19 +16,30 @@ impl Checker for AbortedRead {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-Some(Box::new(|input, _, _, tally| {
-    let Input::Sighting(sighting) = input else { return };
-    if let Some(item) = sighting.write.as_ref().filter(|it| it.commit_status == CommitStatus::Failed) {
-        tally.violated(sighting.at, || {
-            format!("{} failed in all {} attempts, but was {}", describe::message(item), item.attempts, describe::sighting(sighting))
-        });
-    }
-}))
+        Some(Box::new(|input, _, _, tally| {
+            let Input::Sighting(sighting) = input else { return };
+            if let Some(item) = sighting
+                .write
+                .as_ref()
+                .filter(|it| it.commit_status == CommitStatus::Failed)
+            {
+                tally.violated(sighting.at, || {
+                    format!(
+                        "{} failed in all {} attempts, but was {}",
+                        describe::message(item),
+                        item.attempts,
+                        describe::sighting(sighting)
+                    )
+                });
+            }
+        }))
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no send definitely failed");
-tally.add_assertions(system.totals.failed);
-if system.late_write.is_some() { tally.doubt("a later attempt may have succeeded"); }
+        tally.add_assertions(system.totals.failed);
+        if system.late_write.is_some() {
+            tally.doubt("a later attempt may have succeeded");
+        }
     }
 }

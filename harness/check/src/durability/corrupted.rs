@@ -16,19 +16,26 @@ impl Checker for Corrupted {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-Some(Box::new(|input, _, _, tally| {
-    let Input::Sighting(sighting) = input else { return };
-    if *sighting.log == ID_SET { return; }
-    tally.add_assertions(1);
-    if sighting.item.is_none() {
-        tally.violated(sighting.at, || format!("an unreadable body was {}", describe::sighting(sighting)));
-    } else if let Some(sent) = sighting.write.as_ref().filter(|it| it.hash != sighting.hash) {
-        tally.violated(sighting.at, || {
-            let (message, seen) = (describe::message(sent), describe::sighting(sighting));
-            format!("{message} was {seen} with hash {:016x} instead of {:016x}", sighting.hash, sent.hash)
-        });
-    }
-}))
+        Some(Box::new(|input, _, _, tally| {
+            let Input::Sighting(sighting) = input else { return };
+            if *sighting.log == ID_SET {
+                return;
+            }
+            tally.add_assertions(1);
+            if sighting.item.is_none() {
+                tally.violated(sighting.at, || {
+                    format!("an unreadable body was {}", describe::sighting(sighting))
+                });
+            } else if let Some(sent) = sighting.write.as_ref().filter(|it| it.hash != sighting.hash) {
+                tally.violated(sighting.at, || {
+                    let (message, seen) = (describe::message(sent), describe::sighting(sighting));
+                    format!(
+                        "{message} was {seen} with hash {:016x} instead of {:016x}",
+                        sighting.hash, sent.hash
+                    )
+                });
+            }
+        }))
     }
 
     fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {

@@ -78,7 +78,9 @@ impl<'a> DeliveryIndex<'a> {
         if delivery.delivered.is_some() {
             return DeliveryStatus::Delivered;
         }
-        let stream = self.devices.and_then(|it| it.stream(delivery.user, delivery.device, item.log));
+        let stream = self
+            .devices
+            .and_then(|it| it.stream(delivery.user, delivery.device, item.log));
         match stream.map(|it| it.furthest).zip(item.position) {
             Some((later_position, position)) if later_position > position => DeliveryStatus::Skipped {
                 position,

@@ -1,7 +1,10 @@
 //! Checks that no item is stored at two positions (exactly-once storage by client id: Ongaro, Raft thesis, 6.3).
 //! [`RetryDuplicate`] covers items that were retried after an attempt with an unknown outcome.
 
-use firedrill_core::{base::LookupMap, history::{History, Input, Name, Sighting, Source, Subject, SystemView}};
+use firedrill_core::{
+    base::LookupMap,
+    history::{History, Input, Name, Sighting, Source, Subject, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, describe};
 
@@ -70,12 +73,29 @@ fn monitor(of_retried: bool) -> Monitor {
             }
         };
         match *input {
-            Input::Attempt { event, write: Some(item), .. } if item.retried_after_unknown == of_retried => {
-                if let (Subject::Item { position: Some(position), .. }, Some(first)) = (&event.subject, item.answered) {
+            Input::Attempt {
+                event,
+                write: Some(item),
+                ..
+            } if item.retried_after_unknown == of_retried => {
+                if let (
+                    Subject::Item {
+                        position: Some(position),
+                        ..
+                    },
+                    Some(first),
+                ) = (&event.subject, item.answered)
+                {
                     compare(item.item, event.done, (item.log, first), (item.log, *position), false);
                 }
             }
-            Input::Sighting(found @ &Sighting { item: Some(id), source: Source::Read { is_full, is_repeat, .. }, .. }) => {
+            Input::Sighting(
+                found @ &Sighting {
+                    item: Some(id),
+                    source: Source::Read { is_full, is_repeat, .. },
+                    ..
+                },
+            ) => {
                 let item = found.write.as_ref();
                 // A restore may discard a message that was read, and a retry then stores it elsewhere.
                 let may_have_moved = || !is_full && !history.restores(system).is_empty();
@@ -84,7 +104,10 @@ fn monitor(of_retried: bool) -> Monitor {
                 }
                 let here = (found.log, found.position);
                 let answered = item.and_then(|it| Some((it.log, it.answered?)));
-                let previous = answered.is_none().then(|| latest.insert(id, (here.0.clone(), here.1))).flatten();
+                let previous = answered
+                    .is_none()
+                    .then(|| latest.insert(id, (here.0.clone(), here.1)))
+                    .flatten();
                 let first = answered.or(previous.as_ref().map(|(log, position)| (log, *position)));
                 compare(id, found.at, first.unwrap_or(here), here, is_repeat);
             }

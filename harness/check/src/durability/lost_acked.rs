@@ -10,9 +10,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_core::{base::Nanos, history::{History, Item, StoredRead, SystemView}};
+use firedrill_core::{
+    base::Nanos,
+    history::{History, Item, StoredRead, SystemView},
+};
 
-use crate::{CheckAccumulator, Checker, cluster::replicas::ReplicaAgreement, describe, durability::delivery_status::{DeliveryIndex, DeliveryStatus}};
+use crate::{
+    CheckAccumulator, Checker,
+    cluster::replicas::ReplicaAgreement,
+    describe,
+    durability::delivery_status::{DeliveryIndex, DeliveryStatus},
+};
 
 /// The check for lost writes, on which [`DataLoss`] rests.
 #[derive(Debug)]
@@ -89,7 +97,10 @@ impl DataLoss {
 pub fn lost_writes(system: &SystemView) -> impl Iterator<Item = Item<'_>> {
     let reads = system.final_reads();
     let unconfirmed = (!reads.is_empty()).then(|| system.unconfirmed_items());
-    unconfirmed.into_iter().flatten().filter(move |item| item.acked.is_some() && reads.contains_key(item.log.as_str()))
+    unconfirmed
+        .into_iter()
+        .flatten()
+        .filter(move |item| item.acked.is_some() && reads.contains_key(item.log.as_str()))
 }
 
 fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {

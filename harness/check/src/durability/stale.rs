@@ -4,7 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::{base::{IdSet, LookupMap, Nanos, millis, sort_nearly_sorted}, history::{History, StoredRead, SystemView}};
+use firedrill_core::{
+    base::{IdSet, LookupMap, Nanos, millis, sort_nearly_sorted},
+    history::{History, StoredRead, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, describe};
 
@@ -77,7 +80,10 @@ impl AckedWrites {
 
 /// Checks the reads of one log. `reads` must be sorted by start time.
 fn check_log(system: &SystemView, acked: &AckedWrites, reads: &[&StoredRead], tally: &mut CheckAccumulator) {
-    let last_read: LookupMap<u64, Nanos> = reads.iter().flat_map(|read| read.ids().map(|id| (id, read.began))).collect();
+    let last_read: LookupMap<u64, Nanos> = reads
+        .iter()
+        .flat_map(|read| read.ids().map(|id| (id, read.began)))
+        .collect();
     for read in reads {
         let contents: IdSet = read.ids().collect();
         for (item, at) in acked.required(read.after.unwrap_or(0), read.began) {

@@ -5,7 +5,10 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use firedrill_core::{base::{LookupMap, Nanos}, history::{Device, History, ID_SET, Name, StoredRead, Stream, SystemView}};
+use firedrill_core::{
+    base::{LookupMap, Nanos},
+    history::{Device, History, ID_SET, Name, StoredRead, Stream, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
 
@@ -26,55 +29,77 @@ impl Checker for DivergentOrder {
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no log was seen by two observers");
-let finals = system.final_reads();
-let mut logs: BTreeMap<&Name, Vec<&Stream>> = BTreeMap::new();
-for stream in system.streams.iter().filter(|it| it.items > 0) {
-    logs.entry(&stream.log).or_default().push(stream);
-}
-// For each log without a final read: the reference device, and when it received each item.
-let mut references = BTreeMap::new();
-for (log, streams) in logs {
-    if let Some(read) = finals.get(log.as_str()) {
-        compare_devices(system, log, &mut read.ids().rev(), (&describe::read(read.began), None), tally);
-    } else if streams.len() > 1 {
-        let devices = streams.iter().map(|it| (it.items, &system.devices[it.device]));
-        let longest = devices.min_by_key(|(items, it)| (Reverse(*items), it.user, it.device));
-        references.extend(longest.map(|(_, device)| (log, (device, Vec::new()))));
-    }
-}
-if !references.is_empty() {
-    system.for_each_arrived_item(|arrivals| {
-        for it in arrivals.iter().filter(|it| it.is_first) {
-            if let Some((_, order)) = references.get_mut(it.log).filter(|own| own.0.index == it.device.index) {
-                order.push((it.at, it.ordinal, it.item));
+        let finals = system.final_reads();
+        let mut logs: BTreeMap<&Name, Vec<&Stream>> = BTreeMap::new();
+        for stream in system.streams.iter().filter(|it| it.items > 0) {
+            logs.entry(&stream.log).or_default().push(stream);
+        }
+        // For each log without a final read: the reference device, and when it received each item.
+        let mut references = BTreeMap::new();
+        for (log, streams) in logs {
+            if let Some(read) = finals.get(log.as_str()) {
+                compare_devices(
+                    system,
+                    log,
+                    &mut read.ids().rev(),
+                    (&describe::read(read.began), None),
+                    tally,
+                );
+            } else if streams.len() > 1 {
+                let devices = streams.iter().map(|it| (it.items, &system.devices[it.device]));
+                let longest = devices.min_by_key(|(items, it)| (Reverse(*items), it.user, it.device));
+                references.extend(longest.map(|(_, device)| (log, (device, Vec::new()))));
             }
         }
-    });
-}
-for (log, (device, mut order)) in references {
-    order.sort_unstable();
-    let name = describe::device(device.user, device.device);
-    compare_devices(system, log, &mut order.iter().rev().map(|it| it.2), (&name, Some(device)), tally);
-}
-let mut others: BTreeMap<&str, Vec<&StoredRead>> = BTreeMap::new();
-for read in system.other_reads().filter(|it| it.log != ID_SET) {
-    others.entry(&read.log).or_default().push(read);
-}
-for (log, others) in others {
-    if let Some(last) = finals.get(log) {
-        compare_reads(system, &others, last, tally);
-    }
-}
+        if !references.is_empty() {
+            system.for_each_arrived_item(|arrivals| {
+                for it in arrivals.iter().filter(|it| it.is_first) {
+                    if let Some((_, order)) = references.get_mut(it.log).filter(|own| own.0.index == it.device.index) {
+                        order.push((it.at, it.ordinal, it.item));
+                    }
+                }
+            });
+        }
+        for (log, (device, mut order)) in references {
+            order.sort_unstable();
+            let name = describe::device(device.user, device.device);
+            compare_devices(
+                system,
+                log,
+                &mut order.iter().rev().map(|it| it.2),
+                (&name, Some(device)),
+                tally,
+            );
+        }
+        let mut others: BTreeMap<&str, Vec<&StoredRead>> = BTreeMap::new();
+        for read in system.other_reads().filter(|it| it.log != ID_SET) {
+            others.entry(&read.log).or_default().push(read);
+        }
+        for (log, others) in others {
+            if let Some(last) = finals.get(log) {
+                compare_reads(system, &others, last, tally);
+            }
+        }
     }
 }
 
 /// Compares the devices with a reference order, which is given backwards. An item is out of order on a device if one
 /// that follows it in the reference arrived earlier.
-fn compare_devices(system: &SystemView, log: &Name, backwards: &mut dyn Iterator<Item = u64>, (reference, own): (&str, Option<&Device>), tally: &mut CheckAccumulator) {
+fn compare_devices(
+    system: &SystemView,
+    log: &Name,
+    backwards: &mut dyn Iterator<Item = u64>,
+    (reference, own): (&str, Option<&Device>),
+    tally: &mut CheckAccumulator,
+) {
     // Per device, the earliest arrival among the items so far.
     let mut earliest: LookupMap<usize, (Nanos, u32, u64)> = LookupMap::default();
     for item in backwards {
-        for it in system.arrivals_of_id(item).iter().filter(|it| it.is_first && it.log == log) {
+        for it in system
+            .arrivals_of_id(item)
+            .iter()
+            .filter(|it| it.is_first && it.log == log)
+        {
             if own.is_some_and(|own| own.index == it.device.index) {
                 continue;
             }
@@ -83,7 +108,9 @@ fn compare_devices(system: &SystemView, log: &Name, backwards: &mut dyn Iterator
             let first = earliest.entry(it.device.index).or_insert(arrival);
             if *first < arrival {
                 let observer = || describe::device(it.device.user, it.device.device);
-                tally.violated(it.at, || reversed(system, &observer(), [first.2, item], it.at, reference));
+                tally.violated(it.at, || {
+                    reversed(system, &observer(), [first.2, item], it.at, reference)
+                });
             } else {
                 *first = arrival;
             }
@@ -97,12 +124,20 @@ fn compare_reads(system: &SystemView, reads: &[&StoredRead], last: &StoredRead, 
     let indexes: LookupMap<u64, usize> = last.ids().zip(0..).collect();
     for read in reads {
         let mut furthest: Option<(usize, u64)> = None;
-        let in_place = read.items().filter_map(|it| system.item(it.item?).filter(|item| item.position == Some(it.position)));
+        let in_place = read
+            .items()
+            .filter_map(|it| system.item(it.item?).filter(|item| item.position == Some(it.position)));
         for (index, item) in in_place.filter_map(|it| Some((*indexes.get(&it.item)?, it.item))) {
             tally.add_assertions(1);
             if let Some((_, before)) = furthest.filter(|(max_index, _)| index < *max_index) {
                 tally.violated(read.ended, || {
-                    reversed(system, &describe::read(read.began), [before, item], read.ended, &describe::read(last.began))
+                    reversed(
+                        system,
+                        &describe::read(read.began),
+                        [before, item],
+                        read.ended,
+                        &describe::read(last.began),
+                    )
                 });
             } else {
                 furthest = Some((index, item));
@@ -112,6 +147,9 @@ fn compare_reads(system: &SystemView, reads: &[&StoredRead], last: &StoredRead, 
 }
 
 fn reversed(system: &SystemView, observer: &str, items: [u64; 2], at: Nanos, reference: &str) -> String {
-    let ([first, second], at) = (items.map(|it| describe::message_by_id(system, it)), describe::timestamp(at));
+    let ([first, second], at) = (
+        items.map(|it| describe::message_by_id(system, it)),
+        describe::timestamp(at),
+    );
     format!("{observer} received {first} before {second} at {at}, but {reference} has them in the opposite order")
 }

@@ -1,7 +1,10 @@
 //! Checks FIFO order per sender: a message sent after another was acknowledged is never seen before it (Hadzilacos and
 //! Toueg, 1994). Concurrent sends have no required order.
 
-use firedrill_core::{base::{LookupMap, Nanos}, history::{History, Input, SystemView}};
+use firedrill_core::{
+    base::{LookupMap, Nanos},
+    history::{History, Input, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, describe};
 
@@ -21,25 +24,34 @@ impl Checker for SenderReorder {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-// Per order and sender, the most recently sent message seen so far.
-let mut latest: LookupMap<(usize, u64), (Nanos, u64)> = LookupMap::default();
-Some(Box::new(move |input, _, system, tally| {
-    let (Input::Sighting(seen) | Input::Stored(seen)) = input else { return };
-    let (Some(order), Some(write)) = (seen.order, &seen.write) else { return };
-    let Some((sent, before)) = latest.get_mut(&(order, write.session)) else {
-        latest.insert((order, write.session), (write.sent, write.item));
-        return;
-    };
-    tally.add_assertions(1);
-    if write.acked.is_some_and(|acked| acked < *sent) {
-        tally.violated(seen.at, || {
-            format!("{} saw {} before {}, which its sender had sent first", describe::observer(seen), describe::message_by_id(system, *before), describe::message(write))
-        });
-    }
-    if write.sent > *sent {
-        (*sent, *before) = (write.sent, write.item);
-    }
-}))
+        // Per order and sender, the most recently sent message seen so far.
+        let mut latest: LookupMap<(usize, u64), (Nanos, u64)> = LookupMap::default();
+        Some(Box::new(move |input, _, system, tally| {
+            let (Input::Sighting(seen) | Input::Stored(seen)) = input else {
+                return;
+            };
+            let (Some(order), Some(write)) = (seen.order, &seen.write) else {
+                return;
+            };
+            let Some((sent, before)) = latest.get_mut(&(order, write.session)) else {
+                latest.insert((order, write.session), (write.sent, write.item));
+                return;
+            };
+            tally.add_assertions(1);
+            if write.acked.is_some_and(|acked| acked < *sent) {
+                tally.violated(seen.at, || {
+                    format!(
+                        "{} saw {} before {}, which its sender had sent first",
+                        describe::observer(seen),
+                        describe::message_by_id(system, *before),
+                        describe::message(write)
+                    )
+                });
+            }
+            if write.sent > *sent {
+                (*sent, *before) = (write.sent, write.item);
+            }
+        }))
     }
 
     fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {

@@ -154,7 +154,11 @@ fn ten_percent_loss_fails_unless_the_scenario_tolerates_it() {
     for (tolerance, expected) in [(5, Verdict::Fail), (20, Verdict::Pass)] {
         let mut header = script.header();
         header.plan.expect.bystander_loss_percent = tolerance;
-        let found = crate::evaluate(header, events.clone(), &[&crate::availability::blast_radius::BlastRadius]);
+        let found = crate::evaluate(
+            header,
+            events.clone(),
+            &[&crate::availability::blast_radius::BlastRadius],
+        );
         assert_eq!(found[0].verdict, expected, "{found:?}");
     }
 }

@@ -9,7 +9,10 @@
 
 use std::time::Duration;
 
-use firedrill_core::{base::{LookupMap, Nanos}, history::{History, Input, Operation, Phase, SessionChange, SystemView}};
+use firedrill_core::{
+    base::{LookupMap, Nanos},
+    history::{History, Input, Operation, Phase, SessionChange, SystemView},
+};
 
 use crate::{CheckAccumulator, Checker, Monitor, Policy, describe};
 
@@ -49,7 +52,9 @@ impl Checker for Assumptions {
             tally.inconclusive(|| format!("two operations use the item id {item}"));
         }
         if let Some(item) = system.late_write {
-            tally.inconclusive(|| format!("message {item} was observed long before its write was recorded, so not every check covers it"));
+            tally.inconclusive(|| {
+                format!("message {item} was observed long before its write was recorded, so not every check covers it")
+            });
         }
         let phases = history.phases.all();
         if let Some(pair) = phases.windows(2).find(|pair| pair[1].0 <= pair[0].0) {
@@ -72,7 +77,11 @@ fn empty_at_start(system: &SystemView, tally: &mut CheckAccumulator) {
         if foreign.peek().is_none() {
             continue;
         }
-        let first = read.items().filter(|it| is_written(it.item)).map(|it| it.position).min();
+        let first = read
+            .items()
+            .filter(|it| is_written(it.item))
+            .map(|it| it.position)
+            .min();
         if let Some(older) = foreign.find(|it| first.is_none_or(|first| it.position < first)) {
             tally.inconclusive(|| {
                 format!(
@@ -90,12 +99,21 @@ fn check_times(attempt: &Operation, previous: Option<(u32, Nanos)>, tally: &mut 
     if attempt.done < attempt.sent || attempt.sent.plus(EARLY_MAX) < attempt.intended {
         tally.inconclusive(|| {
             let [intended, sent, done] = [attempt.intended, attempt.sent, attempt.done].map(describe::timestamp);
-            format!("operation {} has timestamps out of order: scheduled {intended}, sent {sent}, done {done}", attempt.id)
+            format!(
+                "operation {} has timestamps out of order: scheduled {intended}, sent {sent}, done {done}",
+                attempt.id
+            )
         });
     }
     if let Some((number, done)) = previous.filter(|(number, done)| attempt.sent < *done || attempt.attempt <= *number) {
         tally.inconclusive(|| {
-            format!("overlapping attempts: attempt {} of operation {} was sent at {}, but attempt {number} ended at {}", attempt.attempt, attempt.id, describe::timestamp(attempt.sent), describe::timestamp(done))
+            format!(
+                "overlapping attempts: attempt {} of operation {} was sent at {}, but attempt {number} ended at {}",
+                attempt.attempt,
+                attempt.id,
+                describe::timestamp(attempt.sent),
+                describe::timestamp(done)
+            )
         });
     }
 }

@@ -27,7 +27,9 @@ impl Checker for NodeExit {
         Some(Box::new(move |input, history, _, tally| match input {
             Input::Process(process) => match process.change {
                 ProcessChange::Started => tally.add_assertions(1),
-                ProcessChange::Ended { asked_for: false, .. } if may_be_excused_later(history, process) => undecided.push((*process).clone()),
+                ProcessChange::Ended { asked_for: false, .. } if may_be_excused_later(history, process) => {
+                    undecided.push((*process).clone())
+                }
                 ProcessChange::Ended { asked_for: false, .. } => check_exit(history, process, tally),
                 _ => {}
             },
@@ -49,10 +51,17 @@ fn may_be_excused_later(history: &History, exit: &ProcessEvent) -> bool {
 }
 
 fn check_exit(history: &History, exit: &ProcessEvent, tally: &mut CheckAccumulator) {
-    let ProcessChange::Ended { how, .. } = &exit.change else { return };
+    let ProcessChange::Ended { how, .. } = &exit.change else {
+        return;
+    };
     if exit.at < history.tear_down() && !fault_allows_exit(history, exit) && !was_removed(history, exit) {
         tally.violated(exit.at, || {
-            format!("{} (pid {}) exited unexpectedly at {}: {how}", exit.node, exit.pid, describe::timestamp(exit.at))
+            format!(
+                "{} (pid {}) exited unexpectedly at {}: {how}",
+                exit.node,
+                exit.pid,
+                describe::timestamp(exit.at)
+            )
         });
     }
 }

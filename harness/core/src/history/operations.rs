@@ -330,7 +330,8 @@ impl SystemView {
             table.retries.put(attempt.as_retry(row.attempts));
             row.merge(&attempt);
         }
-        let distances = [row.sent, row.finished].map(|at| Duration::from_nanos(at.0.abs_diff(row.intended.0).saturating_add(1)));
+        let distances =
+            [row.sent, row.finished].map(|at| Duration::from_nanos(at.0.abs_diff(row.intended.0).saturating_add(1)));
         table.longest = table.longest.max(distances[0]).max(distances[1]);
         let block = table.rows.put(row.encode());
         table

@@ -30,7 +30,10 @@ use crate::{history::ChatSubject, workload::class};
 fn findings(script: &Script, events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
     let mut header = script.header();
     header.plan.systems[0].kind = "messaging".into();
-    evaluate(header, events, all()).into_iter().map(|f| (f.name, f)).collect()
+    evaluate(header, events, all())
+        .into_iter()
+        .map(|f| (f.name, f))
+        .collect()
 }
 
 /// Returns the events of `script`, with a sign-up of each user before and after the load.

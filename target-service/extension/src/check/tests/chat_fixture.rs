@@ -187,5 +187,8 @@ pub(super) fn header() -> Header {
 
 /// Runs every check on the events of a fixture.
 pub(super) fn run_checks(events: Vec<Event>) -> BTreeMap<&'static str, Finding> {
-    evaluate(header(), events, all()).into_iter().map(|f| (f.name, f)).collect()
+    evaluate(header(), events, all())
+        .into_iter()
+        .map(|f| (f.name, f))
+        .collect()
 }
