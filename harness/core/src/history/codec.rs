@@ -84,9 +84,7 @@ pub(super) fn append_json(out: &mut Vec<u8>, value: &impl Serialize) -> io::Resu
 }
 
 /// Returns a JSON record with this body, which need not be valid.
-#[doc(hidden)]
-#[must_use]
-pub fn json_record(body: &[u8]) -> Vec<u8> {
+pub(super) fn json_record(body: &[u8]) -> Vec<u8> {
     let mut record = Vec::new();
     append_record(&mut record, JSON, |out| io::Write::write_all(out, body)).expect("the body is below 4 GiB");
     record

@@ -2,8 +2,13 @@
 
 use std::{fs, path::Path};
 
-pub use super::codec::json_record;
-use super::codec::{JSON, PREFIX_BYTES, parse_prefix};
+use super::codec::{self, JSON, PREFIX_BYTES, parse_prefix};
+
+/// Returns a JSON record with this body, which need not be valid.
+#[must_use]
+pub fn json_record(body: &[u8]) -> Vec<u8> {
+    codec::json_record(body)
+}
 
 /// Returns the uncompressed records of the intact history at `path`, including the header and the closing record.
 #[must_use]
