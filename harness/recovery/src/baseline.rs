@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use firedrill_core::{
     base::{Nanos, expr::Op, millis},
-    history::{Class, History, Phase, p99_max_ms},
+    history::{Class, History, p99_max_ms},
 };
 
-use crate::sample::{ALL_CLIENTS, Sample, count};
+use crate::{quantiles::Quantiles, sample::{ALL_CLIENTS, Sample, count}};
 
 /// The default minimum success ratio.
 const SUCCESS_MIN: f64 = 0.999;
@@ -27,27 +27,28 @@ pub struct Baseline {
     pub operations: usize,
 }
 
-impl Baseline {
+/// The outcomes of the steady phase.
+#[derive(Default)]
+pub(crate) struct SteadySamples {
+    operations: usize,
+    /// Those of the successes.
+    latencies: Quantiles,
+}
+
+impl SteadySamples {
+    pub(crate) fn add(&mut self, sample: &Sample<'_>) {
+        self.operations += 1;
+        if sample.ok {
+            self.latencies.add(sample.latency());
+        }
+    }
+
     /// Returns the baseline of `class` for the clients in `group`. Limits come from the scenario's steady-state
     /// conditions, or else from the steady phase plus a margin. Returns `None` if no operation succeeded in the steady
     /// phase.
-    #[must_use]
-    pub fn of(history: &History, system: &str, class: Class, group: &str, samples: &[Sample<'_>]) -> Option<Self> {
-        let (from, to) = history.phases.window(Phase::Steady, history.ended)?;
-        let mut latencies: Vec<Duration> = Vec::new();
-        let mut operations = 0usize;
-        for sample in samples.iter().filter(|s| s.intended >= from && s.intended < to) {
-            operations += 1;
-            if sample.ok {
-                latencies.push(sample.latency());
-            }
-        }
-        if operations == 0 || latencies.is_empty() {
-            return None;
-        }
-        latencies.sort_unstable();
-        let success = count(latencies.len()) / count(operations);
-        let p99 = firedrill_core::base::stats::percentile(&latencies, 99)?;
+    pub(crate) fn baseline(mut self, history: &History, system: &str, class: Class, group: &str) -> Option<Baseline> {
+        let (p99, _) = self.latencies.percentile(99)?;
+        let success = count(self.latencies.count()) / count(self.operations);
         let configured = configured(history, system, class, group);
         // A failed write counts as a failed delivery, so deliveries cannot do better than writes that fail at times.
         let writes = [Class::Put, Class::Send]
@@ -56,15 +57,17 @@ impl Baseline {
         let inherited = writes
             .filter_map(|it| self::configured(history, system, it, group).0)
             .reduce(f64::min);
-        Some(Self {
+        Some(Baseline {
             success_min: configured.0.or(inherited).unwrap_or_else(|| success.min(SUCCESS_MIN)),
             p99_max: configured.1.unwrap_or_else(|| default_limit(p99)) + history.latency_margin,
             success,
             p99: p99 + history.latency_margin,
-            operations,
+            operations: self.operations,
         })
     }
+}
 
+impl Baseline {
     /// Returns whether the operation failed or took longer than `p99_max`.
     #[must_use]
     pub fn is_bad(&self, sample: &Sample<'_>) -> bool {
@@ -90,7 +93,7 @@ impl Baseline {
     /// Returns when the client noticed a bad operation: at its first error, or when it exceeded the latency limit.
     #[must_use]
     pub fn noticed_at(&self, sample: &Sample<'_>) -> Nanos {
-        let seen = sample.first_error.unwrap_or(sample.done).min(sample.done);
+        let seen = sample.first_error.get().unwrap_or(sample.done).min(sample.done);
         seen.min(sample.intended.plus(self.p99_max))
     }
 
@@ -100,7 +103,7 @@ impl Baseline {
     }
 }
 
-fn default_limit(steady_p99: Duration) -> Duration {
+pub(crate) fn default_limit(steady_p99: Duration) -> Duration {
     Duration::from_secs_f64(p99_max_ms(millis(steady_p99)) / 1e3)
 }
 

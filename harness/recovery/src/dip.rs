@@ -9,6 +9,7 @@ use crate::{
     measurement::Measurement,
     outage::OPERATIONS_MIN,
     sample::{Sample, count},
+    thinning::{rank, rank_near},
 };
 
 /// Returns the largest fraction of bad operations in any full `stable_for` window between `recovered` and `end`. `samples`
@@ -22,7 +23,7 @@ pub(crate) fn second_dip(
 ) -> Measurement {
     let first = samples.partition_point(|s| s.intended < recovered);
     let samples = &samples[first..];
-    let mut worst: Option<(f64, f64)> = None;
+    let mut worst: Option<(f64, f64, f64)> = None;
     let (mut until, mut bad, mut late) = (0, 0_usize, 0_usize);
     for (from, sample) in samples.iter().enumerate() {
         let window_end = sample.intended.plus(stable_for);
@@ -30,30 +31,32 @@ pub(crate) fn second_dip(
             break;
         }
         while let Some(next) = samples.get(until)
-            && next.intended < if until < from + OPERATIONS_MIN { end } else { window_end }
+            && next.intended < if rank(samples, until) < rank(samples, from) + OPERATIONS_MIN { end } else { window_end }
         {
             bad += usize::from(baseline.is_bad(next));
             late += usize::from(baseline.is_harness_lag(next));
             until += 1;
         }
-        let operations = until - from;
+        let operations = rank_near(samples, until, window_end) - rank(samples, from);
         if operations >= OPERATIONS_MIN {
             let fraction = |number: usize| count(number) / count(operations);
             let (ratio, bound) = (fraction(bad), fraction(late));
-            if worst.is_none_or(|(max_ratio, _)| ratio > max_ratio) {
-                worst = Some((ratio, bound));
+            if worst.is_none_or(|(max_ratio, ..)| ratio > max_ratio) {
+                // Among thinned samples, the count is an estimate, and another window may have had fewer.
+                let dropped = count(operations - (until - from));
+                worst = Some((ratio, bound, ratio * 4.0 * dropped.sqrt() / count(operations)));
             }
         }
         bad -= usize::from(baseline.is_bad(sample));
         late -= usize::from(baseline.is_harness_lag(sample));
     }
     let rounded = |value: f64| (value * 1e4).round() / 1e4;
-    worst.map_or(Measurement::Unresolved, |(ratio, bound)| Measurement::Value {
+    worst.map_or(Measurement::Unresolved, |(ratio, bound, error)| Measurement::Value {
         value: rounded(ratio),
         // Operations that are bad only through harness lag may have been fine, so the ratio may be too high by that
         // much.
-        below: rounded(bound),
-        above: 0.0,
+        below: rounded(bound) + (error * 1e4).ceil() / 1e4,
+        above: (error * 1e4).ceil() / 1e4,
     })
 }
 

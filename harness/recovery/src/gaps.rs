@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use firedrill_core::base::{LookupMap, Nanos, millis, sort_nearly_sorted};
+use firedrill_core::{base::{LookupMap, Nanos, millis, sort_nearly_sorted}, history::Name};
 use serde::Serialize;
 
 use crate::{
@@ -11,6 +11,7 @@ use crate::{
     measurement::Measurement,
     sample::Sample,
     sample_index::SampleIndex,
+    thinning::{Run, Totals},
 };
 
 /// A shard that gets no operation for this many of its usual intervals is idle.
@@ -38,7 +39,12 @@ pub struct ClientGaps {
 
 /// Returns whether the operation depended on a shard that the episode affected.
 pub(crate) fn is_affected(episode: &Episode, sample: &Sample<'_>) -> bool {
-    episode.shards.is_empty() || sample.shard.is_empty() || episode.shards.iter().any(|it| sample.shard == it)
+    affects(episode, sample.shard)
+}
+
+/// Returns whether the episode affected the shard.
+pub(crate) fn affects(episode: &Episode, shard: &Name) -> bool {
+    episode.shards.is_empty() || shard.is_empty() || episode.shards.iter().any(|it| shard == it)
 }
 
 /// Returns whether gaps on the operation's shard count for the episode. All shards count for the whole run.
@@ -79,6 +85,7 @@ pub(crate) fn client_gaps(episode: &Episode, samples: &SampleIndex<'_>, late: &H
 /// Finds the longest gaps of successive episodes. It splits the traffic once for each set of watched shards.
 pub(crate) struct Gaps<'a> {
     all: &'a [Sample<'a>],
+    totals: &'a Totals<'a>,
     probed: bool,
     traffic: BTreeMap<Vec<String>, Vec<Traffic<'a>>>,
 }
@@ -87,6 +94,8 @@ pub(crate) struct Gaps<'a> {
 struct Traffic<'a> {
     samples: Vec<&'a Sample<'a>>,
     spacing: Duration,
+    /// Where samples were dropped.
+    runs: &'a [Run],
     /// Indexes of the successful samples and of the others, each sorted by `done` and latency.
     served: Vec<u32>,
     unserved: Vec<u32>,
@@ -103,9 +112,10 @@ struct GapEdge {
 }
 
 impl<'a> Gaps<'a> {
-    pub(crate) fn new(all: &'a [Sample<'a>]) -> Self {
+    pub(crate) fn new(all: &'a [Sample<'a>], totals: &'a Totals<'a>) -> Self {
         Self {
             all,
+            totals,
             probed: all.iter().any(|s| s.probe),
             traffic: BTreeMap::new(),
         }
@@ -148,15 +158,18 @@ impl<'a> Gaps<'a> {
                 .push(sample);
         }
         let mut traffic = Vec::new();
-        for samples in series.into_values() {
-            let Some(spacing) = median_spacing(&samples) else {
+        for (name, samples) in series {
+            // No probe is ever dropped.
+            let totals = self.totals.shard(name).filter(|_| !self.probed);
+            let runs = totals.map_or(&[][..], |it| &it.runs);
+            let Some(spacing) = median_spacing(&samples, runs) else {
                 continue;
             };
             let chunks = samples.chunk_by(|a, b| match self.probed {
                 true => b.intended.since(a.intended) <= 2 * spacing,
-                false => !self.has_moved(a, b.intended, spacing),
+                false => is_thinned(runs, a, b) || !self.has_moved(a, b.intended, spacing),
             });
-            traffic.extend(chunks.map(|chunk| Traffic::new(chunk.to_vec(), spacing)));
+            traffic.extend(chunks.map(|chunk| Traffic::new(chunk.to_vec(), spacing, runs)));
         }
         traffic
     }
@@ -193,7 +206,7 @@ impl<'a> Gaps<'a> {
 }
 
 impl<'a> Traffic<'a> {
-    fn new(samples: Vec<&'a Sample<'a>>, spacing: Duration) -> Self {
+    fn new(samples: Vec<&'a Sample<'a>>, spacing: Duration, runs: &'a [Run]) -> Self {
         let mut order: Vec<u32> = (0..).take(samples.len()).collect();
         sort_nearly_sorted(&mut order, |index| {
             (samples[*index as usize].done, samples[*index as usize].latency())
@@ -202,6 +215,7 @@ impl<'a> Traffic<'a> {
         Self {
             samples,
             spacing,
+            runs,
             served,
             unserved,
         }
@@ -241,10 +255,30 @@ impl<'a> Traffic<'a> {
             .map(success)
             .take_while(|end| end.at < to)
             .chain([limit(to)]);
-        let (begin, end) = ends
+        // Between thinned samples, only an estimate and an upper limit are known.
+        let mut thinned = None;
+        let mut is_known = |gap: (Nanos, Nanos)| {
+            let Some(run) = Run::around(self.runs, gap, |it| it.wait) else {
+                return true;
+            };
+            let (most, (value, high)) = (run.gap_max(gap, run.wait), thinned.unwrap_or_default());
+            thinned = Some((run.spacing.min(most).max(value), most.max(high)));
+            false
+        };
+        let longest = ends
             .map(|end| (std::mem::replace(&mut previous, end), end))
             .filter(|(begin, end)| !episode.caused_by_later(begin.at.plus(2 * spacing), end.at))
-            .max_by_key(|(begin, end)| end.at.since(begin.at))?;
+            .filter(|(begin, end)| is_known((begin.at, end.at)))
+            .max_by_key(|(begin, end)| end.at.since(begin.at));
+        let thinned = thinned.map(|(value, high): (Duration, Duration)| {
+            Measurement::interval(millis(value), millis(value), millis(high.saturating_sub(value) + spacing))
+        });
+        let known = longest.map(|(begin, end)| self.measure(begin, end));
+        known.into_iter().chain(thinned).reduce(Measurement::longer)
+    }
+
+    fn measure(&self, begin: GapEdge, end: GapEdge) -> Measurement {
+        let spacing = self.spacing;
         let first = begin.operation.and_then(|it| self.samples.get(it + 1));
         let late = first.map_or(Duration::ZERO, |s| s.lag) + self.lag_at(end.at);
         // Random arrivals leave longer holes than the usual spacing.
@@ -260,7 +294,7 @@ impl<'a> Traffic<'a> {
         let holes: Duration = beside.map(|it| hole(it).unwrap_or(end.at.since(begin.at))).sum();
         let below = millis(holes.max(2 * spacing) + end.latency.min(spacing) + late);
         let above = millis(begin.latency.min(spacing) + late);
-        Some(Measurement::interval(millis(end.at.since(begin.at)), below, above))
+        Measurement::interval(millis(end.at.since(begin.at)), below, above)
     }
 
     /// Returns the largest lag among operations that completed together at `at`. After a stall all delayed operations
@@ -279,10 +313,16 @@ impl<'a> Traffic<'a> {
     }
 }
 
-fn median_spacing(samples: &[&Sample<'_>]) -> Option<Duration> {
+/// Returns whether samples between `a` and `b` may have been dropped.
+fn is_thinned(runs: &[Run], a: &Sample<'_>, b: &Sample<'_>) -> bool {
+    Run::around(runs, (a.intended, b.intended), |_| Duration::ZERO).is_some()
+}
+
+fn median_spacing(samples: &[&Sample<'_>], runs: &[Run]) -> Option<Duration> {
     // Deliveries of one message to several devices share a scheduled time.
     let mut gaps: Vec<Duration> = samples
         .windows(2)
+        .filter(|pair| !is_thinned(runs, pair[0], pair[1]))
         .map(|pair| pair[1].intended.since(pair[0].intended))
         .filter(|gap| !gap.is_zero())
         .collect();
@@ -305,7 +345,7 @@ mod tests {
     }
 
     fn worst_gap(episode: &Episode, samples: &[Sample<'_>]) -> Measurement {
-        Gaps::new(samples).worst(episode)
+        Gaps::new(samples, &Totals::default()).worst(episode)
     }
 
     fn client_gaps(episode: &Episode, samples: &[Sample<'_>], late: &HarnessLag) -> Option<ClientGaps> {

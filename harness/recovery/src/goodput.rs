@@ -8,7 +8,7 @@ use firedrill_core::{
     history::{History, Phase},
 };
 
-use crate::{episode::Episode, measurement::Measurement, sample::count, sample_index::SampleIndex};
+use crate::{episode::Episode, measurement::Measurement, sample::count, sample_index::SampleIndex, thinning::rank};
 
 /// Minimum number of successes in the steady phase for a meaningful ratio.
 const SUCCESSES_MIN: usize = 20;
@@ -33,7 +33,12 @@ fn goodput_ratio(samples: &SampleIndex<'_>, steady: (Nanos, Nanos), during: (Nan
     if seconds(steady) < WINDOW_MIN_S || seconds(during) < WINDOW_MIN_S {
         return Measurement::Unresolved;
     }
-    let successes_in = |(from, to)| samples.successes_from(from).len() - samples.successes_from(to).len();
+    // No dropped sample is in flight at either end.
+    let dropped_before = |at| rank(samples.all, samples.count_before(at)) - samples.count_before(at);
+    let successes_in = |(from, to)| {
+        let kept = samples.successes_from(from).len() - samples.successes_from(to).len();
+        kept + dropped_before(to) - dropped_before(from)
+    };
     let (before, during_fault) = (successes_in(steady), successes_in(during));
     if before < SUCCESSES_MIN {
         return Measurement::Unresolved;

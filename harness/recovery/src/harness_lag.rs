@@ -17,10 +17,12 @@ pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(2);
 const UNDETECTED_MAX: Duration = Duration::from_millis(500);
 /// Time allowed after a stall for processing everything that was delayed.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(20);
+/// In a long history, sends that are at most this far apart are stored as one interval.
+const RESOLUTION: Duration = Duration::from_millis(5);
 
 /// Returns how late the first attempt was sent. Returns `None` for classes that wait on other events before sending,
 /// such as a reconnect.
-pub(crate) fn lag(operation: &LogicalOp) -> Option<Duration> {
+pub(crate) fn lag(operation: &LogicalOp<'_>) -> Option<Duration> {
     match operation.class.info().trigger {
         Trigger::Setup | Trigger::Connection => None,
         Trigger::Schedule | Trigger::Check => Some(operation.sent.since(operation.intended)),
@@ -32,6 +34,8 @@ pub(crate) fn lag(operation: &LogicalOp) -> Option<Duration> {
 pub(crate) struct HarnessLag {
     /// Sorted send times. The harness was running at each of them.
     sent: Vec<Nanos>,
+    /// Whether `sent` has only the first and last send of each interval. See [`RESOLUTION`].
+    is_coarse: bool,
     /// Disjoint stalls, each from the last send before it until all delayed operations were sent.
     stalls: Vec<(Nanos, Nanos)>,
     /// The end of each consecutive interval, with the driver's longest delay in it.
@@ -41,8 +45,8 @@ pub(crate) struct HarnessLag {
 }
 
 impl HarnessLag {
-    pub(crate) fn of(system: &SystemView) -> Self {
-        let sent = system.operations.iter();
+    pub(crate) fn of<'a>(system: &SystemView, operations: impl Iterator<Item = LogicalOp<'a>>, is_coarse: bool) -> Self {
+        let sent = operations.filter_map(|it| Some((it.intended, it.intended.plus(lag(&it)?))));
         let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
         Self {
             clock_error: Duration::from_nanos(clock_error.unwrap_or(0)),
@@ -50,7 +54,7 @@ impl HarnessLag {
                 .events::<DriverDelay>()
                 .map(|it| (it.at, it.round_trip()))
                 .collect(),
-            ..Self::new(sent.filter_map(|o| Some((o.intended, o.intended.plus(lag(o)?)))))
+            ..Self::new(sent, is_coarse)
         }
     }
 
@@ -66,8 +70,8 @@ impl HarnessLag {
     }
 
     /// Builds the index from (scheduled, sent) pairs sorted by scheduled time.
-    fn new(operations: impl Iterator<Item = (Nanos, Nanos)>) -> Self {
-        let mut late = Self::default();
+    fn new(operations: impl Iterator<Item = (Nanos, Nanos)>, is_coarse: bool) -> Self {
+        let mut late = Self { is_coarse, ..Self::default() };
         let mut last_send = Nanos(0);
         for (intended, sent) in operations {
             if sent.since(intended) >= STALL_THRESHOLD {
@@ -77,7 +81,11 @@ impl HarnessLag {
                 }
             }
             last_send = last_send.max(sent);
-            late.sent.push(sent);
+            match late.sent.last_mut() {
+                _ if !is_coarse => late.sent.push(sent),
+                Some(last) if sent <= last.plus(RESOLUTION) => *last = last_send,
+                _ => late.sent.extend([sent; 2]),
+            }
         }
         sort_nearly_sorted(&mut late.sent, |it| *it);
         late
@@ -98,7 +106,9 @@ impl HarnessLag {
         let next = self.sent.partition_point(|sent| *sent < at);
         let last_send = next.checked_sub(1).map(|index| self.sent[index]);
         let since_last_send = last_send.map_or(Duration::ZERO, |last_send| at.since(last_send));
-        Nanos::from_duration(since_last_send.min(UNDETECTED_MAX).max(self.known_lag_at(at))).0
+        let is_busy = self.is_coarse && next % 2 == 1;
+        let most = if is_busy { RESOLUTION } else { UNDETECTED_MAX };
+        Nanos::from_duration(since_last_send.min(most).max(self.known_lag_at(at))).0
     }
 }
 
@@ -113,7 +123,7 @@ mod tests {
             let intended = at(n * 10 + 5);
             let stalls = intended >= at(1000) && intended < at(1200);
             (intended, if stalls { at(1200) } else { intended })
-        }))
+        }), false)
     }
 
     #[test]
@@ -145,7 +155,7 @@ mod tests {
 
     #[test]
     fn lag_within_timer_resolution_is_ignored() {
-        let late = HarnessLag::new((0..300).map(|n| (at(n * 10), at(n * 10 + 1))));
+        let late = HarnessLag::new((0..300).map(|n| (at(n * 10), at(n * 10 + 1))), false);
         assert!((0..3000).all(|recorded| late.known_lag_at(at(recorded)).is_zero()));
     }
 
@@ -156,6 +166,7 @@ mod tests {
             [(0, 0), (100, 300), (250, 500), (480, 500), (600, 600)]
                 .map(|(i, s)| (at(i), at(s)))
                 .into_iter(),
+            false,
         );
         assert_eq!(late.stalls, [(at(0), at(500))]);
         assert_eq!(late.known_lag_at(at(500)), Duration::from_millis(500));
@@ -170,6 +181,17 @@ mod tests {
         };
         let lags = [50, 150, 400, 410, 450].map(|ms| late.known_lag_at(at(ms)).as_millis());
         assert_eq!(lags, [1, 300, 300, 300, 1]);
+    }
+
+    #[test]
+    fn coarse_lag_is_at_most_the_resolution_higher() {
+        let sends = || (0..3000).filter(|ms| ms % 500 < 400).map(|ms| (at(ms), at(ms + ms % 2)));
+        let (exact, coarse) = (HarnessLag::new(sends(), false), HarnessLag::new(sends(), true));
+        assert_eq!(coarse.sent.len(), 12);
+        for ms in 0..4000 {
+            let least = exact.at(at(ms));
+            assert!((least..=least + at(5).0).contains(&coarse.at(at(ms))), "at {ms}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@
 mod amplification;
 mod backlog;
 mod baseline;
+mod collect;
 mod dip;
 mod episode;
 mod full_recovery;
@@ -19,6 +20,7 @@ mod harness_lag;
 mod lost_work;
 mod measurement;
 mod outage;
+mod quantiles;
 mod recover;
 mod replica_catch_up;
 mod row;
@@ -29,14 +31,15 @@ mod starvation;
 mod status;
 #[cfg(test)]
 mod tests;
+mod thinning;
 
-pub use backlog::pending_series;
 pub use baseline::Baseline;
 pub use episode::{Episode, RUN, episodes};
 pub use gaps::ClientGaps;
 pub use measurement::Measurement;
 pub use outage::{BLIP_MAX, OPERATIONS_MIN, Outage};
-pub use recover::{SystemRecovery, THRESHOLDS, analyze_recovery, rows, rows_of};
+pub use quantiles::Quantiles;
+pub use recover::{SystemRecovery, THRESHOLDS, analyze_recovery, rows, rows_for_all_clients, rows_of};
 pub use row::Row;
-pub use sample::{ALL_CLIENTS, Sample, classes, groups, samples};
+pub use sample::{ALL_CLIENTS, Sample, Sampler};
 pub use status::sessions_series;

@@ -17,6 +17,7 @@ use firedrill_core::base::Nanos;
 use crate::{
     baseline::Baseline,
     sample::{Sample, count},
+    thinning::{Totals, rank, rank_near},
 };
 
 /// Minimum number of operations for evaluating a window.
@@ -61,6 +62,7 @@ impl Outage {
 /// Samples with prefix sums, so that a window can be evaluated without scanning it.
 pub(crate) struct PrefixSums<'a> {
     samples: &'a [Sample<'a>],
+    totals: &'a Totals<'a>,
     bad: Vec<bool>,
     /// Whether each operation is bad because of the service rather than harness lag.
     service_bad: Vec<bool>,
@@ -76,7 +78,7 @@ pub(crate) struct PrefixSums<'a> {
 }
 
 impl<'a> PrefixSums<'a> {
-    pub(crate) fn new(samples: &'a [Sample<'a>], baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Self {
+    pub(crate) fn new(samples: &'a [Sample<'a>], totals: &'a Totals<'a>, baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Self {
         let (mut failed_before, mut slow_before) = (vec![0], vec![0]);
         let (mut failed, mut slow) = (0, 0);
         let (mut bad, mut service_bad) = (Vec::new(), Vec::new());
@@ -89,9 +91,11 @@ impl<'a> PrefixSums<'a> {
             bad.push(is_bad);
             service_bad.push(is_bad && !baseline.is_harness_lag(sample));
         }
-        let operations = samples.chunk_by(|a, b| a.intended == b.intended).count().max(1);
+        let distinct = || samples.chunk_by(|a, b| a.intended == b.intended).count();
+        let operations = totals.operations.unwrap_or_else(distinct).max(1);
         Self {
             samples,
+            totals,
             bad,
             service_bad,
             failed_before,
@@ -100,7 +104,7 @@ impl<'a> PrefixSums<'a> {
             stable_for,
             load_end,
             extends: false,
-            fan_out: ((samples.len() + operations / 2) / operations).max(1),
+            fan_out: ((rank(samples, samples.len()) + operations / 2) / operations).max(1),
         }
     }
 
@@ -120,6 +124,27 @@ impl<'a> PrefixSums<'a> {
         bad.map(|index| self.samples[index].intended).collect()
     }
 
+    /// Returns the number of operations in `from..to`, including the dropped ones.
+    fn operations(&self, from: usize, to: usize) -> usize {
+        rank(self.samples, to) - rank(self.samples, from)
+    }
+
+    /// Returns the first index that is at least `operations` after `at`. It may be beyond the end.
+    fn after(&self, at: usize, operations: usize) -> usize {
+        let mut later = at..at + operations;
+        later.find(|it| self.operations(at, *it) >= operations).unwrap_or(at + operations)
+    }
+
+    /// Returns the last index that is at least `operations` before `at`, or else the first.
+    fn before(&self, at: usize, operations: usize) -> usize {
+        (0..at).rfind(|it| self.operations(*it, at) >= operations).unwrap_or(0)
+    }
+
+    /// Returns the number of dropped operations between `index` and the previous one, if that is not before `from`.
+    fn dropped_before(&self, from: usize, index: usize) -> f64 {
+        count(self.operations(index.max(from + 1) - 1, index).saturating_sub(1))
+    }
+
     /// Returns the index just past the window that starts at operation `at`.
     fn window_end(&self, at: usize) -> usize {
         let end = self.samples[at].intended.plus(WINDOW);
@@ -128,6 +153,9 @@ impl<'a> PrefixSums<'a> {
         let mut limits = std::iter::successors(Some(256), |limit| Some(limit * 2));
         let limit = limits.find(|limit| later.get(*limit).is_none_or(|s: &Sample<'_>| s.intended >= end));
         let inside = later[..limit.unwrap_or(usize::MAX).min(later.len())].partition_point(|s| s.intended < end);
+        if rank_near(self.samples, at + inside, end) >= rank(self.samples, at) + OPERATIONS_MIN {
+            return at + inside;
+        }
         let reach = self.samples[at].intended.plus(self.stable_for);
         let least = later.iter().take(OPERATIONS_MIN);
         at + inside.max(least.take_while(|s| self.extends || s.intended < reach).count())
@@ -136,7 +164,8 @@ impl<'a> PrefixSums<'a> {
     /// Returns whether the window starting at `at` is within the baseline, or `None` if it has too few operations.
     fn within_baseline(&self, at: usize, success_min: f64) -> Option<bool> {
         let end = self.window_end(at);
-        let operations = end - at;
+        let end_rank = rank_near(self.samples, end, self.samples[at].intended.plus(WINDOW));
+        let operations = end_rank - rank(self.samples, at);
         if operations < OPERATIONS_MIN {
             return None;
         }
@@ -146,7 +175,8 @@ impl<'a> PrefixSums<'a> {
         // Otherwise a single one would start an outage that has no time left to end. Failures get that allowance only
         // if the steady phase had some too: they may be the start of an outage that outlasts the load.
         let start = self.samples[at].intended.min(self.load_end.minus(WINDOW));
-        let full = || end - self.samples[..at].partition_point(|s| s.intended < start);
+        let first = || self.samples[..at].partition_point(|s| s.intended < start);
+        let full = || end_rank - rank_near(self.samples, first(), start);
         let allowed = tolerated(
             if self.baseline.success < 1.0 {
                 full()
@@ -164,7 +194,7 @@ impl<'a> PrefixSums<'a> {
 
     /// Returns the fraction of bad operations in `from..to`.
     fn bad_fraction(&self, from: usize, to: usize) -> f64 {
-        ratio(self.bad[from..to].iter().filter(|b| **b).count(), to - from)
+        ratio(self.bad[from..to].iter().filter(|b| **b).count(), self.operations(from, to))
     }
 
     /// Returns the change point at which the outage starts, in the window starting at `at`. See the module docs.
@@ -174,6 +204,7 @@ impl<'a> PrefixSums<'a> {
         let threshold = self.bad_fraction(at, last + 1) / 2.0;
         let (mut sum, mut lowest, mut begin) = (0.0, 0.0, at);
         for index in at..=last {
+            sum -= threshold * self.dropped_before(at, index);
             if self.bad[index] && sum < lowest {
                 (lowest, begin) = (sum, index);
             }
@@ -187,6 +218,7 @@ impl<'a> PrefixSums<'a> {
         let (end, threshold) = (self.window_end(at), bad_fraction / 2.0);
         let (mut sum, mut highest, mut finish) = (0.0, 0.0, at);
         for index in at..end {
+            sum -= threshold * self.dropped_before(at, index);
             sum += f64::from(u8::from(self.bad[index])) - threshold;
             if self.bad[index] && sum > highest {
                 highest = sum;
@@ -200,16 +232,17 @@ impl<'a> PrefixSums<'a> {
     /// the time spanned by operations that could succeed by chance, plus the adjacent good operation's latency and the
     /// largest nearby lag.
     fn bound(&self, edge: usize, near: Range<usize>, within: &Range<usize>) -> u64 {
-        let by_chance = successes_by_chance(self.bad_fraction(near.start, near.end), near.len() / self.fan_out);
+        let operations = self.operations(near.start, near.end) / self.fan_out;
+        let by_chance = successes_by_chance(self.bad_fraction(near.start, near.end), operations);
         let (by_chance, last) = (by_chance * self.fan_out, self.samples.len() - 1);
         let at = |index: usize| self.samples[index.min(last)].intended;
         let distance = |index| Duration::from_nanos(at(index).0.abs_diff(at(edge).0));
         let outside = match edge == within.start {
-            true => edge.saturating_sub(by_chance),
+            true => self.before(edge, by_chance),
             false => {
                 // A tolerated failure just after the change point may still belong to the outage.
-                let stray = (edge..(edge + by_chance).min(last)).rfind(|index| self.service_bad[*index]);
-                stray.map_or(edge, |index| index + 1) + by_chance - 1
+                let stray = (edge..self.after(edge, by_chance).min(last)).rfind(|index| self.service_bad[*index]);
+                self.after(stray.map_or(edge, |index| index + 1), by_chance - 1)
             }
         };
         // A few scattered bad operations say little about their rate, but are no reason to suspect a long outage.
@@ -258,7 +291,7 @@ impl<'a> PrefixSums<'a> {
         // When a retried operation succeeds depends on its back-off.
         let served = last
             .clone()
-            .filter(|s| s.ok && s.last_error.is_none())
+            .filter(|s| s.ok && s.last_error.get().is_none())
             .map(done)
             .max()
             .unwrap_or(to);
@@ -452,9 +485,10 @@ fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos])
         }
     }
     let mut found = Vec::new();
-    for samples in shards.values() {
+    for (shard, samples) in &shards {
         let operations = samples.chunk_by(|a, b| a.intended == b.intended);
         let operations: Vec<_> = operations.map(|same| (same[0], same.iter().any(|s| s.ok))).collect();
+        let total = sums.totals.shard(shard).map_or(operations.len(), |it| it.operations);
         // Random errors follow a success as often as they occur. Counted this way, other bursts excuse little.
         let error_rate = |near: &[(&Sample<'_>, bool)]| {
             let after_success = near.windows(2).filter(|pair| pair[0].1);
@@ -467,7 +501,7 @@ fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos])
                 .max(later)
                 .max(1.0 - sums.baseline.success)
                 .min(1.0 - success_min);
-            rate.powf(count(run.len())) <= MISS_PROBABILITY / count(operations.len())
+            rate.powf(count(run.len())) <= MISS_PROBABILITY / count(total)
         };
         let mut end = 0;
         // A shard's traffic may be sparse, so that two failures belong to different outages.
@@ -526,7 +560,7 @@ fn find(sums: &PrefixSums<'_>, success_min: f64) -> Vec<Outage> {
 /// An interval must hold more consecutive good operations than chance would give during the outage.
 fn split(outages: &[Outage], sums: &PrefixSums<'_>, fault_starts: &[Nanos]) -> Vec<Outage> {
     let (samples, baseline) = (sums.samples, &sums.baseline);
-    let by_chance = |from, to| successes_by_chance(sums.bad_fraction(from, to), to - from);
+    let by_chance = |from, to| successes_by_chance(sums.bad_fraction(from, to), sums.operations(from, to));
     let mut pieces = Vec::new();
     for outage in outages {
         let (begin, end) = (
@@ -536,12 +570,13 @@ fn split(outages: &[Outage], sums: &PrefixSums<'_>, fault_starts: &[Nanos]) -> V
         let bad: Vec<usize> = (begin..end).filter(|i| sums.bad[*i]).collect();
         let longest_by_chance = by_chance(begin, end);
         let (mut ranges, mut from) = (Vec::new(), begin);
-        for pair in bad.windows(2).filter(|pair| pair[1] - pair[0] > OPERATIONS_MIN) {
+        for pair in bad.windows(2).filter(|pair| sums.operations(pair[0], pair[1]) > OPERATIONS_MIN) {
             let (up, down) = (pair[0] + 1, pair[1]);
             let long = samples[down].intended.since(samples[up].intended) >= UPTIME_MIN;
             let healthy = samples[up].intended..=baseline.onset(&samples[down]);
             let interrupted = fault_starts.iter().any(|at| healthy.contains(at));
-            if (long && down - up >= longest_by_chance) || (interrupted && down - up >= by_chance(from, up)) {
+            let good = sums.operations(up, down);
+            if (long && good >= longest_by_chance) || (interrupted && good >= by_chance(from, up)) {
                 ranges.push(from..up);
                 from = down;
             }
@@ -594,7 +629,7 @@ mod tests {
 
     fn outages(samples: &[Sample<'_>], baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Vec<Outage> {
         find(
-            &PrefixSums::new(samples, baseline, stable_for, load_end),
+            &PrefixSums::new(samples, &Totals::default(), baseline, stable_for, load_end),
             baseline.success_min,
         )
     }
@@ -646,7 +681,8 @@ mod tests {
     fn short_bursts_of_failures_are_outages_under_a_lenient_ratio() {
         let runs = |bad: fn(u64) -> bool| {
             let samples = generate(20, 20_000, |at| (5000..8000).contains(&at) && bad(at));
-            let sums = PrefixSums::new(&samples, &baseline(), HOLD, Nanos::from_millis(20_000));
+            let totals = Totals::default();
+            let sums = PrefixSums::new(&samples, &totals, &baseline(), HOLD, Nanos::from_millis(20_000));
             failure_runs(&sums, 0.5, &[]).len()
         };
         assert_eq!(runs(|at| at % 600 < 200), 5);

@@ -3,23 +3,22 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::{
-    base::LookupSet,
+    base::{LookupSet, Nanos},
     history::{Class, History, SystemView, Trigger},
 };
 
 use crate::{
-    backlog::Backlog,
     baseline::Baseline,
+    collect::{Collected, Subset, collect},
     episode::{Episode, RUN, episodes, start},
     full_recovery::{StatusPage, all_clear},
     gaps::Gaps,
-    harness_lag::HarnessLag,
     measurement::Measurement,
     outage::{Outage, Outages, PrefixSums},
     replica_catch_up::{Commits, replica_catch_up},
     row::Row,
     row_builder::{RowBuilder, SharedMetrics, is_dense, tolerated, with_onsets},
-    sample::{ALL_CLIENTS, Members, classes, groups, samples_of},
+    sample::{ALL_CLIENTS, Members, Sampler, groups},
     sample_index::SampleIndex,
     starvation::Series,
     status::{Elections, OpenSessions, StatusContext, elections, sessions_back},
@@ -51,6 +50,13 @@ pub fn rows(history: &History) -> Vec<Row> {
         .collect()
 }
 
+/// Returns the rows of all systems for the group of all clients, which takes less time than [`rows`].
+#[must_use]
+pub fn rows_for_all_clients(history: &History) -> Vec<Row> {
+    let rows = |system| analyze(&Sampler::new(history, system), &[ALL_CLIENTS.to_owned()]).rows;
+    history.systems.values().flat_map(rows).collect()
+}
+
 /// Filters `rows` to one fault, all clients, and the classes that the plan's loads generate, including their deliveries.
 #[must_use]
 pub fn rows_of(history: &History, fault: &str, rows: impl IntoIterator<Item = Row>) -> Vec<Row> {
@@ -65,13 +71,17 @@ pub fn rows_of(history: &History, fault: &str, rows: impl IntoIterator<Item = Ro
 /// Analyzes the recovery of one system. The rows for the whole run come first.
 #[must_use]
 pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecovery {
+    analyze(&Sampler::new(history, system), &groups(system))
+}
+
+pub(crate) fn analyze(sampler: &Sampler<'_>, groups: &[String]) -> SystemRecovery {
+    let (history, system) = (sampler.history, sampler.system);
     let mut found = SystemRecovery::default();
     let episodes = episodes(history, system);
-    let lag = HarnessLag::of(system);
     let context = StatusContext {
         history,
         system,
-        harness_lag: &lag,
+        harness_lag: &sampler.harness_lag,
     };
     let (mut reports, commits, page) = (Elections::of(&context), Commits::of(system), StatusPage::of(system));
     let of_system = |episode: &Episode| {
@@ -89,7 +99,7 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
             sessions_back: Measurement::None,
         }
     };
-    let mut shared: Vec<SharedMetrics> = episodes.iter().map(of_system).collect();
+    let shared: Vec<SharedMetrics> = episodes.iter().map(of_system).collect();
     let faults = history
         .faults_of(&system.name)
         .filter(|fault| fault.effective.is_some());
@@ -103,48 +113,72 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
             parts.entry(whole).or_default().extend(positions.get(fault.id.as_str()));
         }
     }
-    let classes = classes(history, system);
-    for group in groups(system) {
-        let members = Members::of(system, &group);
-        let mut sessions = OpenSessions::new(&members);
-        for (episode, shared) in episodes.iter().zip(&mut shared) {
-            shared.sessions_back = sessions_back(&context, &mut sessions, episode, episode.heal());
+    let members: Vec<Members> = groups.iter().map(|group| Members::of(system, group)).collect();
+    let mut subsets = Vec::new();
+    for (group, members) in groups.iter().zip(&members) {
+        subsets.extend(sampler.classes.iter().map(|&class| Subset { class, group, members }));
+    }
+    // Complete samples are held for one subset at a time. Thinned ones take one pass over each table.
+    let delivers = |it: &Subset<'_>| it.class == Class::Deliver;
+    subsets.sort_by_key(delivers);
+    for batch in subsets.chunk_by(|a, b| sampler.is_long && delivers(a) == delivers(b)) {
+        let collected = batch.iter().zip(collect(sampler, &episodes, batch));
+        for (subset, collected) in collected.filter(|it| !it.1.samples.is_empty()) {
+            let mut sessions = OpenSessions::new(subset.members);
+            let of_group = |(episode, shared): (&Episode, &SharedMetrics)| SharedMetrics {
+                sessions_back: sessions_back(&context, &mut sessions, episode, episode.heal()),
+                ..*shared
+            };
+            let shared = episodes.iter().zip(&shared).map(of_group);
+            let rows = rows_of_subset(&context, (&episodes, &starts), shared, *subset, collected, &mut found);
+            found.rows.extend(rows.iter().map(|row| aggregate(&parts, row, &rows)));
         }
-        for &class in &classes {
-            // First, because building it takes as much memory as the samples do.
-            let backlog = || Backlog::of(&context, &|delivery| members.contains(delivery.session));
-            let backlog = (class == Class::Deliver).then(backlog).flatten();
-            let samples = samples_of(history, system, class, &members, &lag);
-            if samples.is_empty() {
-                continue;
-            }
-            let baseline = Baseline::of(history, &system.name, class, &group, &samples);
+    }
+    let order: Vec<&str> = sampler.classes.iter().map(|class| class.name()).collect();
+    found.rows.sort_by_cached_key(|row| {
+        let episode_index = positions.get(row.fault.as_str());
+        let class = order.iter().position(|name| *name == row.class);
+        (episode_index, class, row.group != ALL_CLIENTS, row.group.clone())
+    });
+    found
+}
+
+/// Returns one row for each episode. For the group of all clients, also adds the baseline and outages to `found`.
+fn rows_of_subset(
+    context: &StatusContext<'_>,
+    (episodes, starts): (&[Episode], &[Nanos]),
+    shared: impl Iterator<Item = SharedMetrics>,
+    Subset { class, group, members }: Subset<'_>,
+    Collected { samples, totals, baseline, backlog }: Collected<'_>,
+    found: &mut SystemRecovery,
+) -> Vec<Row> {
+    let history = context.history;
             let stable_for = history.stable_for();
             // A surge can make an episode dense on average. An outage in its quiet parts must still be found.
             let extends = class.info().trigger != Trigger::Connection
                 && episodes.iter().any(|episode| is_dense(&samples, episode, stable_for));
             let sums =
-                baseline.map(|it| PrefixSums::new(&samples, &it, stable_for, history.load_end()).extending(extends));
-            let series = baseline.map(|it| Series::of(&samples, &it)).unwrap_or_default();
-            let outages = |success_min| Some(Outages::of(sums.as_ref()?, success_min, &series.outages, &starts));
+                baseline.map(|it| PrefixSums::new(&samples, &totals, &it, stable_for, history.load_end()).extending(extends));
+            let series = baseline.map(|it| Series::of(&samples, &totals, &it)).unwrap_or_default();
+            let outages = |success_min| Some(Outages::of(sums.as_ref()?, success_min, &series.outages, starts));
             let own = baseline.and_then(|it| outages(it.success_min));
             let (whole, pieces) = own.map(|it| (it.whole, it.pieces)).unzip();
             let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
             let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
             let builder = RowBuilder {
                 history,
-                system,
-                context: &context,
+                system: context.system,
+                context,
                 class,
-                group: &group,
-                members: &members,
+                group,
+                members,
                 index: SampleIndex::new(&samples),
                 users: users.len(),
                 backlog,
                 unevaluated: sums.as_ref().map(PrefixSums::unevaluated).unwrap_or_default(),
                 tolerated: baseline
                     .zip(pieces.as_deref())
-                    .map(|(baseline, pieces)| tolerated(&samples, &baseline, &series, pieces, &starts))
+                    .map(|(baseline, pieces)| tolerated(&samples, &baseline, &series, pieces, starts))
                     .unwrap_or_default(),
                 series: &series,
                 outages: pieces.and_then(with_onsets),
@@ -153,6 +187,7 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
                     .filter_map(|(name, ratio)| Some((*name, *ratio, with_onsets(outages(*ratio)?.pieces)?)))
                     .collect(),
                 samples: &samples,
+totals: &totals,
                 baseline,
             };
             if group == ALL_CLIENTS {
@@ -165,19 +200,9 @@ pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecover
                         .map(|pieces| (class, pieces.iter().map(|it| it.0).collect())),
                 );
             }
-            let mut gaps = Gaps::new(&samples);
-            let row = |(episode, shared)| builder.row(episode, shared, gaps.worst(episode));
-            let rows: Vec<Row> = episodes.iter().zip(&shared).map(row).collect();
-            found.rows.extend(rows.iter().map(|row| aggregate(&parts, row, &rows)));
-        }
-    }
-    let order: Vec<&str> = classes.into_iter().map(Class::name).collect();
-    found.rows.sort_by_cached_key(|row| {
-        let episode_index = positions.get(row.fault.as_str());
-        let class = order.iter().position(|name| *name == row.class);
-        (episode_index, class, row.group != ALL_CLIENTS, row.group.clone())
-    });
-    found
+    let mut gaps = Gaps::new(&samples, &totals);
+    let row = |(episode, shared)| builder.row(episode, &shared, gaps.worst(episode));
+    episodes.iter().zip(shared).map(row).collect()
 }
 
 /// Takes the reaction times of the run, or of a flap, from its single faults. Counted from the first fault, they would

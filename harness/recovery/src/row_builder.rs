@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis, sort_nearly_sorted},
-    history::{Class, History, SystemView},
+    history::{Class, History, Name, SystemView},
 };
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     dip::second_dip,
     episode::Episode,
     full_recovery::full_recovery,
-    gaps::{client_gaps, is_affected},
+    gaps::{affects, client_gaps, is_affected},
     goodput::goodput,
     lost_work::{OutageStats, lost},
     measurement::Measurement,
@@ -24,6 +24,7 @@ use crate::{
     sample_index::SampleIndex,
     starvation::Series,
     status::StatusContext,
+    thinning::{Totals, count_between},
 };
 
 /// While only some operations succeed, an interruption up to this long can be chance.
@@ -38,6 +39,7 @@ pub(crate) struct RowBuilder<'a> {
     pub(crate) group: &'a str,
     pub(crate) members: &'a Members,
     pub(crate) samples: &'a [Sample<'a>],
+    pub(crate) totals: &'a Totals<'a>,
     pub(crate) index: SampleIndex<'a>,
     /// The number of sessions, excluding probes.
     pub(crate) users: usize,
@@ -117,8 +119,7 @@ pub(crate) fn tolerated(
 
 /// Returns whether the average window of the episode has enough operations to be evaluated.
 pub(crate) fn is_dense(samples: &[Sample<'_>], episode: &Episode, stable_for: Duration) -> bool {
-    let before = |at| samples.partition_point(|s| s.intended < at);
-    let inside = before(episode.horizon).saturating_sub(before(episode.effective));
+    let inside = count_between(samples, episode.effective, episode.horizon);
     let windows = episode.horizon.since(episode.effective).as_secs_f64() / stable_for.as_secs_f64();
     count(inside) >= count(OPERATIONS_MIN) * windows.max(1.0)
 }
@@ -188,7 +189,7 @@ impl RowBuilder<'_> {
             second_dip: self.second_dip(episode, slices.as_deref(), resolved),
             lost_user_seconds: self.lost(episode, slices.as_deref(), resolved),
             goodput: goodput(self.history, episode, &self.index),
-            amplification: amplification(self.class, &self.system.operations, self.members, episode),
+            amplification: amplification(self.context, self.class, self.members, self.samples, episode),
             bound_ms: 0.0,
             bounds_ms: BTreeMap::new(),
             intervals_ms: BTreeMap::new(),
@@ -336,10 +337,10 @@ impl RowBuilder<'_> {
         (from, until)
     }
 
-    /// Returns zero, bounded by the longest interval after `origin` in which no `relevant` operation was sent, other than
+    /// Returns zero, bounded by the longest interval after `origin` in which nothing was sent to a `relevant` shard, other than
     /// tolerated failures: an outage could have hidden there. `None` without a fault or without such traffic.
-    fn zero_impact(&self, episode: &Episode, origin: Nanos, relevant: impl Fn(&Sample<'_>) -> bool) -> Measurement {
-        let traffic = self.between(origin, episode.horizon).iter().filter(|s| relevant(s));
+    fn zero_impact(&self, episode: &Episode, origin: Nanos, relevant: impl Fn(&Name) -> bool) -> Measurement {
+        let traffic = self.between(origin, episode.horizon).iter().filter(|s| relevant(s.shard));
         let mut sent: Vec<Nanos> = traffic
             .clone()
             .filter(|s| s.ok || self.is_in_outage(s))
@@ -350,8 +351,13 @@ impl RowBuilder<'_> {
         }
         sent.extend([origin, episode.healed.unwrap_or(episode.horizon).min(episode.horizon)]);
         sort_nearly_sorted(&mut sent, |it| *it);
-        let longest_gap = sent.windows(2).map(|pair| pair[1].0 - pair[0].0).max();
-        Measurement::between(origin, origin, longest_gap.unwrap_or(0))
+        let mut longest = Duration::ZERO;
+        for pair in sent.windows(2) {
+            if pair[1].since(pair[0]) > longest {
+                longest = longest.max(self.totals.send_gap((pair[0], pair[1]), &relevant));
+            }
+        }
+        Measurement::between(origin, origin, Nanos::from_duration(longest).0)
     }
 
     /// Returns the outages that the episode is responsible for, clipped to start at its effect.
@@ -439,7 +445,7 @@ impl RowBuilder<'_> {
             }
         }
         match interruption {
-            None => self.zero_impact(episode, episode.effective, |s| is_affected(episode, s)),
+            None => self.zero_impact(episode, episode.effective, |shard| affects(episode, shard)),
             Some((_, None)) => Measurement::Never,
             Some((_, Some(ok))) => self.time_to_success(episode, episode.effective, ok),
         }
@@ -481,7 +487,7 @@ impl RowBuilder<'_> {
         }
         let Some(healed) = clock else { return Measurement::Never };
         if *impact == Measurement::None {
-            return self.zero_impact(episode, healed, |s| is_affected(episode, s));
+            return self.zero_impact(episode, healed, |shard| affects(episode, shard));
         }
         if let Some(ok) = self.successes_from(episode, healed).next() {
             return self.time_to_success(episode, healed, ok);
@@ -517,7 +523,7 @@ impl RowBuilder<'_> {
         if self.class != Class::Deliver {
             return Measurement::None;
         }
-        drained(self.context, episode, self.backlog.as_ref())
+        drained(self.context, episode, self.members, self.backlog.as_ref())
     }
 
     fn downtime(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
@@ -585,7 +591,7 @@ impl RowBuilder<'_> {
                 OutageStats {
                     length: to.since(slice.from),
                     bound: slice.from_bound.saturating_add(slice.to_bound),
-                    operations: inside.len(),
+                    operations: count_between(self.samples, slice.from, to),
                     bad: inside.iter().filter(|s| baseline.is_bad(s)).count(),
                     late: inside.iter().filter(|s| baseline.is_harness_lag(s)).count(),
                 }
@@ -598,9 +604,7 @@ impl RowBuilder<'_> {
     /// it.
     fn steady_at(&self, episode: &Episode) -> BTreeMap<String, Measurement> {
         let stable_for = self.history.stable_for();
-        let window = self
-            .between(episode.effective, episode.effective.plus(stable_for))
-            .len();
+        let window = count_between(self.samples, episode.effective, episode.effective.plus(stable_for));
         let time_at = |ratio: f64, found: &[(Outage, Option<Nanos>)]| {
             if count(window) + 0.5 < 1.0 / (1.0 - ratio) {
                 return Measurement::Unresolved;

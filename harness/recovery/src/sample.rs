@@ -1,10 +1,10 @@
 //! Converts operations and deliveries to the samples from which metrics are computed.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupSet, Nanos},
-    history::{Class, CommitStatus, History, Name, SystemView, Trigger},
+    history::{Class, CommitStatus, Delivery, History, LogicalOp, Name, SystemView, Trigger},
 };
 
 use crate::harness_lag::{HarnessLag, lag};
@@ -12,8 +12,29 @@ use crate::harness_lag::{HarnessLag, lag};
 /// The name of the group that contains all clients.
 pub const ALL_CLIENTS: &str = "all";
 
+/// Up to this many operations and arrivals, the samples of a system are not thinned.
+pub(crate) const EXACT_MAX: u64 = 1 << 20;
+
+/// An `Option<Nanos>` of half the size.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct OptionalTime(Nanos);
+
+impl OptionalTime {
+    pub(crate) const NONE: Self = Self(Nanos(u64::MAX));
+
+    pub(crate) fn get(self) -> Option<Nanos> {
+        (self != Self::NONE).then_some(self.0)
+    }
+}
+
+impl From<Option<Nanos>> for OptionalTime {
+    fn from(time: Option<Nanos>) -> Self {
+        time.map_or(Self::NONE, Self)
+    }
+}
+
 /// One operation as its user experienced it.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sample<'a> {
     /// The scheduled send time.
     pub intended: Nanos,
@@ -34,13 +55,17 @@ pub struct Sample<'a> {
     /// The node that it was first sent to or, for a delivery, that acknowledged the message.
     pub node: Option<&'a Name>,
     /// Since when it waited for the system: its first attempt or, for a delivery, the acknowledgement.
-    pub waiting_since: Option<Nanos>,
+    pub(crate) waiting_since: OptionalTime,
     /// When its client first saw an error, even if a retry succeeded.
-    pub first_error: Option<Nanos>,
+    pub(crate) first_error: OptionalTime,
     /// When its client last saw one. For a delivery of a retried message, at the latest its acknowledgement.
-    pub last_error: Option<Nanos>,
+    pub(crate) last_error: OptionalTime,
     /// The harness's lag in sending the first attempt or in recording the outcome.
     pub lag: Duration,
+    /// The number of attempts. It is 1 for a delivery.
+    pub(crate) attempts: u16,
+    /// How many of all earlier samples [`crate::thinning`] has dropped.
+    pub(crate) dropped: u32,
 }
 
 impl Sample<'_> {
@@ -57,30 +82,8 @@ pub(crate) const fn count(number: usize) -> f64 {
     number as f64
 }
 
-/// Returns the classes that have operations during the load, in a fixed order. Excludes those that serve the checkers,
-/// which are too few for a baseline.
-#[must_use]
-pub fn classes(history: &History, system: &SystemView) -> Vec<Class> {
-    let load_end = history.load_end();
-    let from = load_start(history);
-    let mut classes: BTreeSet<Class> = system
-        .operations
-        .iter()
-        .filter(|o| o.intended >= from && o.intended < load_end && o.class.info().trigger != Trigger::Check)
-        .map(|o| o.class)
-        .collect();
-    if system
-        .deliveries()
-        .any(|d| d.item.intended >= from && d.item.intended < load_end)
-    {
-        classes.insert(Class::Deliver);
-    }
-    classes.into_iter().collect()
-}
-
 /// Returns the group of all clients, followed by each labelled client group.
-#[must_use]
-pub fn groups(system: &SystemView) -> Vec<String> {
+pub(crate) fn groups(system: &SystemView) -> Vec<String> {
     let labels: BTreeSet<&String> = system.session_groups.values().flatten().collect();
     std::iter::once(ALL_CLIENTS.to_owned())
         .chain(labels.into_iter().cloned())
@@ -104,102 +107,139 @@ impl Members {
     }
 }
 
-/// Returns when sampling starts: the steady phase, else the disturb phase, else the origin.
-#[must_use]
-pub(crate) fn load_start(history: &History) -> Nanos {
+/// Returns the scheduled times that are sampled. They start with the steady phase, else the disturb phase, else the origin.
+pub(crate) fn load_window(history: &History) -> Range<Nanos> {
     use firedrill_core::history::Phase;
-    history
-        .phases
-        .start(Phase::Steady)
-        .or_else(|| history.phases.start(Phase::Disturb))
-        .unwrap_or_default()
+    let start = |phase| history.phases.start(phase);
+    let from = start(Phase::Steady).or_else(|| start(Phase::Disturb));
+    from.unwrap_or_default()..history.load_end()
 }
 
-/// Returns the operations of `class` by the clients in `group` during the load, sorted by `intended`.
-#[must_use]
-pub fn samples<'a>(history: &History, system: &'a SystemView, class: Class, group: &str) -> Vec<Sample<'a>> {
-    samples_of(
-        history,
-        system,
-        class,
-        &Members::of(system, group),
-        &HarnessLag::of(system),
-    )
+/// Converts the operations and deliveries of one system to samples.
+#[derive(Debug)]
+pub struct Sampler<'a> {
+    pub(crate) history: &'a History,
+    pub(crate) system: &'a SystemView,
+    pub(crate) harness_lag: HarnessLag,
+    /// The classes that have operations during the load. Excludes those that serve the checkers, which are too few for a
+    /// baseline.
+    pub(crate) classes: BTreeSet<Class>,
+    /// Whether the system has too many samples to hold them all.
+    pub(crate) is_long: bool,
 }
 
-pub(crate) fn samples_of<'a>(
-    history: &History,
-    system: &'a SystemView,
-    class: Class,
-    members: &Members,
-    harness_lag: &HarnessLag,
-) -> Vec<Sample<'a>> {
-    let (from, to) = (load_start(history), history.load_end());
-    let in_window = |at: Nanos| at >= from && at < to;
-    let member = |session: u64| members.contains(session);
-    if class == Class::Deliver {
-        return deliveries(history, system, harness_lag, &in_window, &member);
+impl<'a> Sampler<'a> {
+    /// Estimates the harness's lag, which takes one pass over the operations.
+    #[must_use]
+    pub fn new(history: &'a History, system: &'a SystemView) -> Self {
+        Self::with_limit(history, system, EXACT_MAX)
     }
-    system
-        .operations
-        .iter()
-        .filter(|o| o.class == class && in_window(o.intended) && member(o.session))
-        .map(|o| Sample {
-            intended: o.intended,
-            sent: o.decided_sent,
-            done: o.done,
-            ok: o.served(),
-            session: o.session,
-            shard: &o.shard,
-            probe: o.probe,
-            log: system.items.get(&o.id).map(|item| &item.log),
-            node: o.node.as_ref(),
-            waiting_since: Some(o.sent),
-            first_error: o.first_error,
-            last_error: o.last_error,
-            lag: (lag(o).unwrap_or_default() + harness_lag.driver_delay_at(o.sent).min(o.done.since(o.sent)))
-                .max(harness_lag.known_lag_at(o.done).min(o.latency())),
-        })
-        .collect()
-}
 
-/// Returns a sample per expected delivery. An undelivered message fails at the end of the history if it was committed,
-/// and otherwise when its send ended.
-fn deliveries<'a>(
-    history: &History,
-    system: &'a SystemView,
-    harness_lag: &HarnessLag,
-    in_window: &dyn Fn(Nanos) -> bool,
-    member: &dyn Fn(u64) -> bool,
-) -> Vec<Sample<'a>> {
-    system
-        .deliveries()
-        .filter(|d| in_window(d.item.intended) && member(d.session))
-        .map(|d| {
-            let done = match (d.delivered, d.item.commit_status) {
-                (Some(shown), _) => shown,
-                (None, CommitStatus::Committed) => history.ended,
-                (None, CommitStatus::Indeterminate | CommitStatus::Failed) => d.item.finished,
-            };
-            let record_lag = harness_lag.known_lag_at(done).min(done.since(d.item.intended));
-            let driver_delay = harness_lag.driver_delay_at(d.item.sent).min(done.since(d.item.sent));
-            Sample {
-                intended: d.item.intended,
-                sent: d.item.intended,
-                done,
-                ok: d.delivered.is_some(),
-                session: d.session,
-                shard: &d.item.shard,
-                probe: d.item.probe,
-                log: Some(&d.item.log),
-                node: d.item.acked_by.as_ref(),
-                waiting_since: d.item.acked,
-                first_error: None,
-                last_error: d.item.acked.filter(|_| d.item.attempts > 1),
-                lag: record_lag.max(d.item.sent.since(d.item.intended) + driver_delay),
+    pub(crate) fn with_limit(history: &'a History, system: &'a SystemView, exact_max: u64) -> Self {
+        let (load, is_long) = (load_window(history), system.len() > exact_max);
+        let (mut classes, mut previous) = (BTreeSet::new(), None);
+        let operations = system.operations().inspect(|it| {
+            if load.contains(&it.intended) && previous.replace(it.class) != Some(it.class) {
+                classes.insert(it.class);
             }
-        })
-        .collect()
+        });
+        let harness_lag = HarnessLag::of(system, operations, is_long);
+        classes.retain(|class| class.info().trigger != Trigger::Check);
+        classes.extend(system.deliveries_in(load).next().map(|_| Class::Deliver));
+        Self {
+            history,
+            system,
+            harness_lag,
+            classes,
+            is_long,
+        }
+    }
+
+    /// Returns the samples of `class` by the clients in `group` that were scheduled both during the load and in
+    /// `intended`, in that order.
+    pub fn samples(&self, class: Class, group: &str, intended: Range<Nanos>) -> Box<dyn Iterator<Item = Sample<'a>> + '_> {
+        let (load, members) = (load_window(self.history), Members::of(self.system, group));
+        let from = intended.start.max(load.start);
+        let intended = from..intended.end.min(load.end).max(from);
+        if class == Class::Deliver {
+            let deliveries = self.system.deliveries_in(intended);
+            let own = deliveries.filter(move |it| members.contains(it.session));
+            return Box::new(own.map(|it| self.of_delivery(&it)));
+        }
+        let operations = self.system.operations_in(intended);
+        let own = operations.filter(move |it| it.class == class && members.contains(it.session));
+        Box::new(own.map(|it| self.of_operation(&it)))
+    }
+
+    /// Passes the deliveries, or else the operations, of the `wanted` classes and sessions to `visit`.
+    pub(crate) fn scan(
+        &self,
+        deliveries: bool,
+        intended: Range<Nanos>,
+        wanted: impl Fn(Class, u64) -> bool,
+        mut visit: impl FnMut(Class, &Sample<'a>),
+    ) {
+        if deliveries {
+            let all = self.system.deliveries_in(intended);
+            all.filter(|it| wanted(Class::Deliver, it.session))
+                .for_each(|it| visit(Class::Deliver, &self.of_delivery(&it)));
+        } else {
+            let all = self.system.operations_in(intended);
+            all.filter(|it| wanted(it.class, it.session))
+                .for_each(|it| visit(it.class, &self.of_operation(&it)));
+        }
+    }
+
+    fn of_operation(&self, it: &LogicalOp<'a>) -> Sample<'a> {
+        let driver_delay = self.harness_lag.driver_delay_at(it.sent).min(it.done.since(it.sent));
+        let record_lag = self.harness_lag.known_lag_at(it.done).min(it.latency());
+        Sample {
+            intended: it.intended,
+            sent: it.decided_sent,
+            done: it.done,
+            ok: it.served(),
+            session: it.session,
+            shard: it.shard,
+            probe: it.probe,
+            log: it.log,
+            node: it.node,
+            waiting_since: Some(it.sent).into(),
+            first_error: it.first_error.into(),
+            last_error: it.last_error.into(),
+            lag: record_lag.max(lag(it).unwrap_or_default() + driver_delay),
+            attempts: u16::try_from(it.attempts).unwrap_or(u16::MAX),
+            dropped: 0,
+        }
+    }
+
+    /// An undelivered message fails at the end of the history if it was committed, and otherwise when its send ended.
+    fn of_delivery(&self, delivery: &Delivery<'a>) -> Sample<'a> {
+        let item = &delivery.item;
+        let done = match (delivery.delivered, item.commit_status) {
+            (Some(shown), _) => shown,
+            (None, CommitStatus::Committed) => self.history.ended,
+            (None, CommitStatus::Indeterminate | CommitStatus::Failed) => item.finished,
+        };
+        let record_lag = self.harness_lag.known_lag_at(done).min(done.since(item.intended));
+        let driver_delay = self.harness_lag.driver_delay_at(item.sent).min(done.since(item.sent));
+        Sample {
+            intended: item.intended,
+            sent: item.intended,
+            done,
+            ok: delivery.delivered.is_some(),
+            session: delivery.session,
+            shard: item.shard,
+            probe: item.probe,
+            log: Some(item.log),
+            node: item.acked_by,
+            waiting_since: item.acked.into(),
+            first_error: OptionalTime::NONE,
+            last_error: item.acked.filter(|_| item.attempts > 1).into(),
+            lag: record_lag.max(item.sent.since(item.intended) + driver_delay),
+            attempts: 1,
+            dropped: 0,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -228,8 +268,9 @@ mod tests {
         // The held messages arrive a little after the ping is answered.
         events.extend([delay(0, 5000, 0), delay(5000, 5650, 650)]);
         let history = History::new(script.header(), events);
-        let samples = samples(&history, &history.systems["main"], Class::Deliver, ALL_CLIENTS);
-        let held = samples.iter().find(|it| it.intended > Nanos::from_millis(5000));
+        let sampler = Sampler::new(&history, &history.systems["main"]);
+        let mut samples = sampler.samples(Class::Deliver, ALL_CLIENTS, Nanos(0)..history.ended);
+        let held = samples.find(|it| it.intended > Nanos::from_millis(5000));
         assert_eq!(held.unwrap().lag, Duration::from_millis(650));
     }
 

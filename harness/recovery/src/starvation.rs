@@ -15,6 +15,7 @@ use crate::{
     measurement::Measurement,
     outage::{BLIP_MAX, MISS_PROBABILITY, NEIGHBOURHOOD, Outage, UPTIME_MIN, following, until_served},
     sample::{Sample, count},
+    thinning::Totals,
 };
 
 /// The operations of other series, on each side of an operation, that show how the shard fared at that time. If
@@ -32,7 +33,7 @@ const STEADY_MIN: usize = 4;
 
 /// What the operations of a series have in common.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-enum Key<'a> {
+pub(crate) enum Key<'a> {
     Log(&'a str),
     Session(u64),
     Node(&'a str),
@@ -47,7 +48,7 @@ enum Key<'a> {
 const KINDS: usize = 6;
 
 /// Returns the series of an operation, from the narrowest to the widest.
-fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; KINDS] {
+pub(crate) fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; KINDS] {
     [
         sample.log.zip(sample.node).map(|(log, node)| Key::Path(log, node)),
         sample.log.map(|log| Key::Log(log)),
@@ -173,7 +174,7 @@ pub(crate) struct Series<'a> {
 
 impl<'a> Series<'a> {
     /// Examines `samples`, which must be sorted by `intended`.
-    pub(crate) fn of(samples: &'a [Sample<'a>], baseline: &Baseline) -> Self {
+    pub(crate) fn of(samples: &'a [Sample<'a>], totals: &Totals<'a>, baseline: &Baseline) -> Self {
         let (mut numbers, mut affected) = (LookupMap::default(), Vec::<(Key<'_>, Vec<usize>, usize)>::new());
         let held = samples.iter().filter(|s| baseline.is_held(s));
         for (kind, key) in held.flat_map(|sample| keys(sample).into_iter().enumerate()) {
@@ -197,17 +198,20 @@ impl<'a> Series<'a> {
         let held = Flags::new(samples, &shards, |s| baseline.is_held(s));
         let bad = Flags::new(samples, &shards, |s| baseline.is_bad(s));
         let (mut bad_runs, mut held_runs) = Default::default();
-        affected.sort_by_key(|(_, indexes, kind)| Reverse((indexes.len(), *kind)));
+        let total = |key: &Key<'a>, indexes: &[usize]| {
+            let time = |position: usize| samples[indexes[position]].intended;
+            let kept = (indexes.len(), time(indexes.len() - 1).since(time(0)));
+            totals.series.get(key).copied().unwrap_or(kept)
+        };
+        affected.sort_by_key(|(key, indexes, kind)| Reverse((total(key, indexes).0, *kind)));
         for (key, indexes, kind) in affected {
-            let times = indexes.iter().map(|index| samples[*index].intended);
-            let span = times.clone().next_back().zip(times.clone().next());
-            let span = span.map_or(Duration::ZERO, |(last, first)| last.since(first));
+            let (operations, span) = total(&key, &indexes);
             let one = OneSeries {
                 samples,
                 shards: &shards,
                 key,
                 kind,
-                idle: span.mul_f64(f64::from(IDLE_SPACINGS) / count(indexes.len())),
+                idle: span.mul_f64(f64::from(IDLE_SPACINGS) / count(operations)),
                 indexes,
                 baseline,
             };
@@ -408,12 +412,12 @@ impl<'a> OneSeries<'a, '_> {
             let waited = run
                 .iter()
                 .filter(is_informative)
-                .filter_map(|s| Some((*s, s.waiting_since?)));
+                .filter_map(|s| Some((*s, s.waiting_since.get()?)));
             // Paths are so many that each slow operation would have one to itself.
             for (sample, accepted) in waited.filter(|_| !matches!(self.key, Key::Path(..))) {
                 // The back-off before a retry that succeeds at once is the client's own delay.
                 let is_prompt = sample.done.since(sample.sent) <= self.baseline.normal_latency();
-                let until = sample.last_error.filter(|_| is_prompt).unwrap_or(sample.done);
+                let until = sample.last_error.get().filter(|_| is_prompt).unwrap_or(sample.done);
                 let last = sample.ok.then(|| gap_of(Nanos(until.0.saturating_sub(1))));
                 for gap in [gap_of(accepted)].into_iter().chain(last) {
                     let (previous, next) = ends(gap);
@@ -426,7 +430,7 @@ impl<'a> OneSeries<'a, '_> {
                     {
                         let mut waited = self.starvation(sample, (from, to), next);
                         // An operation that was lost or timed out did not wait for the next success.
-                        if (!sample.ok || sample.last_error.is_some()) && to < until {
+                        if (!sample.ok || sample.last_error.get().is_some()) && to < until {
                             waited.sooner = to.since(from);
                         } else if !sample.ok && next.is_some() {
                             waited.sooner += sample.done.since(sample.sent);
@@ -457,7 +461,7 @@ impl<'a> OneSeries<'a, '_> {
                 let (early, late) = (most(first), most(last));
                 let direct = self.starvation(first, (first.intended, to), next);
                 // An operation that timed out may have waited long after the service had returned.
-                let is_end_seen = last.ok || waiting.iter().any(|s| s.ok && s.last_error.is_none());
+                let is_end_seen = last.ok || waiting.iter().any(|s| s.ok && s.last_error.get().is_none());
                 found.push(Starvation {
                     before: previous.map_or(early, |at| first.intended.since(at).min(early)),
                     sooner: match evidence {
@@ -520,7 +524,7 @@ mod tests {
 
     /// Returns the lower and upper limit of the longest starvation, and the number of outages.
     fn found(samples: &[Sample<'_>]) -> (f64, f64, usize) {
-        let series = Series::of(samples, &BASELINE);
+        let series = Series::of(samples, &Totals::default(), &BASELINE);
         let longest = series.longest(&episode(1000, None, 20_000));
         let (low, high) = longest.low().zip(longest.high()).unwrap_or_default();
         (low, high, series.outages.len())
@@ -548,7 +552,7 @@ mod tests {
             (0, 5001..9000) => sample.session = 1,
             _ => {}
         });
-        let series = Series::of(&samples, &BASELINE);
+        let series = Series::of(&samples, &Totals::default(), &BASELINE);
         let ends = series.all().iter().filter(|it| it.is_interruption && it.to == at(9000));
         let earliest = ends.filter_map(|it| it.end_since(at(0)).low()).reduce(f64::min);
         assert!(earliest > Some(8900.0), "{earliest:?}");
@@ -567,7 +571,7 @@ mod tests {
             from_bound: 0,
             to_bound: 0,
         };
-        let series = Series::of(&samples, &BASELINE);
+        let series = Series::of(&samples, &Totals::default(), &BASELINE);
         let tolerated = crate::row_builder::tolerated(&samples, &BASELINE, &series, &[outage], &[at(1000)]);
         assert_eq!(tolerated, [(at(5000), Duration::from_millis(100))]);
     }
@@ -576,7 +580,7 @@ mod tests {
     fn retries_count_as_waiting_up_to_the_last_error() {
         let samples = traffic(1000, |ms, sample| {
             if ms == 5000 {
-                (sample.last_error, sample.sent, sample.done) = (Some(at(9000)), at(10_998), at(11_000));
+                (sample.last_error, sample.sent, sample.done) = (Some(at(9000)).into(), at(10_998), at(11_000));
             }
         });
         let (low, high, _) = found(&samples);

@@ -15,6 +15,7 @@ use rand::Rng as _;
 use crate::{Episode, Measurement, Row, Sample, rows};
 
 mod shapes;
+mod thinning;
 
 pub(crate) const fn at(ms: u64) -> Nanos {
     Nanos::from_millis(ms)
@@ -36,10 +37,12 @@ pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
         probe: false,
         log: None,
         node: None,
-        waiting_since: Some(at(ms)),
-        first_error: None,
-        last_error: None,
+        waiting_since: Some(at(ms)).into(),
+        first_error: None.into(),
+        last_error: None.into(),
         lag: Duration::ZERO,
+        attempts: 1,
+        dropped: 0,
     }
 }
 

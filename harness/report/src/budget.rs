@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod selector_tests;
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{cell::OnceCell, collections::BTreeMap, ops::Range};
 
 use firedrill_core::{
     base::{
@@ -13,7 +13,7 @@ use firedrill_core::{
     },
     history::{Class, FaultWindow, History, OVERLOADED_ERROR, SystemView},
 };
-use firedrill_recovery::{ALL_CLIENTS, Measurement, RUN, Sample, SystemRecovery, samples};
+use firedrill_recovery::{ALL_CLIENTS, Measurement, Quantiles, RUN, Sample, Sampler, SystemRecovery};
 use serde::Serialize;
 
 use crate::operations::{OperationMetrics, operations};
@@ -66,15 +66,17 @@ pub(crate) fn evaluate_budgets(history: &History, recovery: &BTreeMap<String, Sy
         false => operations(history),
     };
     let budgets = expect.recovery.iter().chain(&expect.slo).chain(&expect.operations);
+    let samplers = OnceCell::new();
     budgets
-        .map(|expr| evaluate_budget(history, recovery, &admin_operations, expr))
+        .map(|expr| evaluate_budget(history, recovery, &admin_operations, &samplers, expr))
         .collect()
 }
 
-fn evaluate_budget(
-    history: &History,
+fn evaluate_budget<'a>(
+    history: &'a History,
     recovery: &BTreeMap<String, SystemRecovery>,
     admin_operations: &[OperationMetrics],
+    samplers: &OnceCell<BTreeMap<&'a str, Sampler<'a>>>,
     expr: &Expr,
 ) -> BudgetResult {
     let systems = recovery
@@ -104,9 +106,12 @@ fn evaluate_budget(
                 }
             })
             .collect(),
-        Scope::Service => systems
-            .flat_map(|(name, _)| service_metrics(history, name, expr))
-            .collect(),
+        Scope::Service => {
+            let sampler = |it: &'a SystemView| (it.name.as_str(), Sampler::new(history, it));
+            let samplers = samplers.get_or_init(|| history.systems.values().map(sampler).collect());
+            let systems = systems.filter_map(|(name, _)| history.systems.get(name).zip(samplers.get(name.as_str())));
+            systems.flat_map(|(system, sampler)| service_metrics(history, system, sampler, expr)).collect()
+        }
         Scope::Operation => {
             let is_selected = |it: &&OperationMetrics| {
                 expr.system().is_none_or(|wanted| wanted == it.system)
@@ -311,27 +316,29 @@ fn selected_windows(history: &History, expr: &Expr) -> Vec<Range<Nanos>> {
 }
 
 /// Returns a service-level metric in each selected interval; nothing if the system lacks the class or the clients.
-fn service_metrics(history: &History, system: &str, expr: &Expr) -> Vec<Measurement> {
-    let Some((class, system)) = Class::named(&expr.class).zip(history.systems.get(system)) else {
+fn service_metrics(history: &History, system: &SystemView, sampler: &Sampler<'_>, expr: &Expr) -> Vec<Measurement> {
+    let group = expr.group();
+    let has_samples = |class: &Class| sampler.samples(*class, &group, Nanos(0)..history.load_end()).next().is_some();
+    let Some(class) = Class::named(&expr.class).filter(has_samples) else {
         return Vec::new();
     };
-    let group = expr.group();
-    let all = samples(history, system, class, &group);
-    let before = |at: Nanos| all.partition_point(|it| it.intended < at);
     let measure = |window: Range<Nanos>| match expr.metric.name {
         "refused_p99" => refused_p99(history, system, class, &group, &window),
-        _ => service_metric(&all[before(window.start)..before(window.end.max(window.start))], expr),
+        _ => service_metric(sampler.samples(class, &group, window), expr),
     };
-    let windows = selected_windows(history, expr).into_iter();
-    windows.filter(|_| !all.is_empty()).map(measure).collect()
+    selected_windows(history, expr).into_iter().map(measure).collect()
 }
 
-fn service_metric(samples: &[Sample<'_>], expr: &Expr) -> Measurement {
-    if samples.is_empty() {
+fn service_metric<'a>(samples: impl Iterator<Item = Sample<'a>>, expr: &Expr) -> Measurement {
+    let mut samples = samples.peekable();
+    if samples.peek().is_none() {
         return Measurement::Unresolved;
     }
     match expr.metric.name {
-        "success" => ratio(samples.iter().filter(|s| s.ok).count(), samples.len()),
+        "success" => {
+            let (ok, all) = samples.fold((0, 0), |(ok, all), it| (ok + usize::from(it.ok), all + 1));
+            ratio(ok, all)
+        }
         "users_within_slo" => users_within_slo(samples),
         "p50" => percentile(samples, 500),
         "p90" => percentile(samples, 900),
@@ -353,23 +360,23 @@ fn refused_p99(
         let labels = system.session_groups.get(session);
         group == ALL_CLIENTS || labels.is_some_and(|labels| labels.contains(group))
     };
-    let refused = system.attempts.iter().filter(|it| {
+    let refused = system.attempts_in(window.start..window.end.max(window.start)).filter(|it| {
         it.class == class
             && it.error.as_deref() == Some(OVERLOADED_ERROR)
             && it.done < history.load_end()
-            && window.contains(&it.intended)
             && in_group(&it.session)
     });
-    let mut latencies: Vec<Duration> = refused.map(|it| it.done.since(it.sent)).collect();
-    latencies.sort_unstable();
-    firedrill_core::base::stats::percentile(&latencies, 99)
-        .map_or(Measurement::Unresolved, |p99| Measurement::millis(millis(p99), 0.0))
+    let mut latencies = Quantiles::default();
+    refused.for_each(|it| latencies.add(it.done.since(it.sent)));
+    latencies.percentile(99).map_or(Measurement::Unresolved, |(low, high)| {
+        Measurement::interval(millis(high), millis(high.saturating_sub(low)), 0.0)
+    })
 }
 
 /// Returns the fraction of users with at least 99.9% successful operations. Probes are excluded.
-fn users_within_slo(samples: &[Sample<'_>]) -> Measurement {
+fn users_within_slo<'a>(samples: impl Iterator<Item = Sample<'a>>) -> Measurement {
     let mut users: BTreeMap<u64, (usize, usize)> = BTreeMap::new();
-    for sample in samples.iter().filter(|sample| !sample.probe) {
+    for sample in samples.filter(|sample| !sample.probe) {
         let (failed, all) = users.entry(sample.session).or_default();
         *failed += usize::from(!sample.ok);
         *all += 1;
@@ -388,16 +395,16 @@ fn ratio(part: usize, whole: usize) -> Measurement {
 }
 
 /// Returns the latency at the given quantile, in thousandths. Failed operations count as infinitely slow.
-fn percentile(samples: &[Sample<'_>], per_mille: usize) -> Measurement {
-    let rank = (samples.len() * per_mille).div_ceil(1000).max(1) - 1;
-    let ranked = |time: fn(&Sample<'_>) -> Duration| {
-        let mut times: Vec<Duration> = samples.iter().filter(|s| s.ok).map(time).collect();
-        times.sort_unstable();
-        times.get(rank).copied().map(millis)
-    };
-    // The harness's lag is part of each latency, but not the system's doing.
-    match ranked(|it| it.latency()).zip(ranked(|it| it.latency().saturating_sub(it.lag))) {
-        Some((latency, without_lag)) => Measurement::millis(latency, 0.0).including(without_lag),
+fn percentile<'a>(samples: impl Iterator<Item = Sample<'a>>, per_mille: usize) -> Measurement {
+    let (mut all, mut latencies, mut without_lag) = (0_usize, Quantiles::default(), Quantiles::default());
+    for sample in samples.inspect(|_| all += 1).filter(|it| it.ok) {
+        latencies.add(sample.latency());
+        // The harness's lag is part of each latency, but not the system's doing.
+        without_lag.add(sample.latency().saturating_sub(sample.lag));
+    }
+    let rank = (all * per_mille).div_ceil(1000).max(1) - 1;
+    match latencies.at_rank(rank).zip(without_lag.at_rank(rank)) {
+        Some(((_, high), (low, _))) => Measurement::millis(millis(high), 0.0).including(millis(low)),
         None => Measurement::Never,
     }
 }

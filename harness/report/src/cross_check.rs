@@ -31,9 +31,13 @@ pub(crate) fn impossible_answers(history: &History, system: &SystemView) -> Vec<
     let silences = silences(history, system);
     let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
     let clock_error = Duration::from_nanos(clock_error.unwrap_or(0));
-    let mut found: BTreeMap<&str, (usize, &Silence)> = BTreeMap::new();
-    let is_served = |it: &&Attempt| it.outcome == Outcome::Ok && it.class.is_load(it.session);
-    for attempt in system.attempts.iter().filter(is_served) {
+    let mut found: BTreeMap<&str, (usize, (Nanos, &Silence))> = BTreeMap::new();
+    let mut answering = system.attempt_counts().filter_map(|(it, _)| it.answered_by.as_deref());
+    if !answering.any(|node| silences.contains_key(node)) {
+        return Vec::new();
+    }
+    let is_served = |it: &Attempt<'_>| it.outcome == Outcome::Ok && it.class.is_load(it.session);
+    for attempt in system.attempts().filter(is_served) {
         let Some((node, silences)) = attempt.answered_by.as_deref().and_then(|it| silences.get_key_value(it)) else {
             continue;
         };
@@ -42,10 +46,12 @@ pub(crate) fn impossible_answers(history: &History, system: &SystemView) -> Vec<
             .iter()
             .find(|it| it.during.start < sent && done < it.during.end)
         {
-            found.entry(node).or_insert((0, silence)).0 += 1;
+            let (count, first) = found.entry(node).or_insert((0, (done, silence)));
+            *count += 1;
+            *first = std::cmp::min_by_key(*first, (done, silence), |it| it.0);
         }
     }
-    let describe = |(node, (count, first)): (&str, (usize, &Silence))| {
+    let describe = |(node, (count, (_, first))): (&str, (usize, (Nanos, &Silence)))| {
         let state = match first.why {
             Unreachable::Dead => "dead",
             Unreachable::Frozen => "frozen",
@@ -111,10 +117,16 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
     for (fault, disks) in by_fault {
         let before = steady..disks[0].at;
         let (mut writes, mut by_node) = (0, BTreeMap::<&str, u64>::new());
-        let items = system.items.values().filter(|it| it.sent >= steady);
+        // If no node kept its power, writes that began after the last one to any disk cannot have survived on them.
+        let last_write = disks.iter().filter_map(|it| it.last_write).max().unwrap_or(steady);
+        let mut later = 0;
+        let items = system.items_in(Nanos(0)..before.end);
         for item in items.filter(|it| it.acked.is_some_and(|at| before.contains(&at))) {
-            writes += 1;
-            *by_node.entry(item.acked_by.as_deref().unwrap_or_default()).or_default() += 1;
+            later += usize::from(item.sent > last_write);
+            if item.sent >= steady {
+                writes += 1;
+                *by_node.entry(item.acked_by.map_or("", |it| it)).or_default() += 1;
+            }
         }
         let acknowledged = |disk: &DiskPowerLoss| by_node.get(&*disk.node).copied().unwrap_or(0);
         let is_unused = |disk: &&DiskPowerLoss| {
@@ -130,17 +142,13 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
                     it.node == disk.node && before.contains(&it.at) && it.groups().iter().any(|group| !group.leader)
                 })
         };
-        // If no node kept its power, writes that began after the last one to any disk cannot have survived on them.
-        let last_write = disks.iter().filter_map(|it| it.last_write).max().unwrap_or(steady);
-        let later = system.items.values().filter(|it| it.sent > last_write);
         let is_total = system
             .processes
             .iter()
             .all(|it| disks.iter().any(|disk| disk.node == it.node));
-        let later = later.filter(|it| it.acked.is_some_and(|at| before.contains(&at)));
-        // Nor can any have, if no node read them back. The disks then hold something else, such as logs.
+        // No write can have survived on the disks if no node read them back. They then hold something else, such as logs.
         let is_unread = recoveries().count() >= disks.len() && recoveries().all(|it| !it.read_disk);
-        let is_bypassed = is_total && (later.count() >= WRITES_MIN || is_unread);
+        let is_bypassed = is_total && (later >= WRITES_MIN || is_unread);
         let mut unused: Vec<&DiskPowerLoss> = disks
             .iter()
             .copied()

@@ -35,12 +35,12 @@ pub(crate) fn most_common(history: &History) -> Vec<CommonError<'_>> {
     let mut errors = BTreeMap::new();
     for system in history.systems.values() {
         let attempts = system
-            .attempts
-            .iter()
-            .map(|it| (it.error.as_deref(), it.node.as_deref()));
+            .attempt_counts()
+            .map(|(it, count)| (it.error.as_deref(), it.node.as_deref(), count));
+        let attempts: Vec<_> = attempts.collect();
         // Failed health checks are normal for a node that never serves.
         let served: BTreeSet<_> = attempts
-            .clone()
+            .iter()
             .filter(|it| it.0.is_none())
             .filter_map(|it| it.1)
             .collect();
@@ -48,7 +48,8 @@ pub(crate) fn most_common(history: &History) -> Vec<CommonError<'_>> {
             .health_checks
             .iter()
             .filter(|it| served.contains(it.node.as_str()));
-        for (error, node) in attempts.chain(checks.map(|it| (it.error.as_deref(), Some(it.node.as_str())))) {
+        let checks = checks.map(|it| (it.error.as_deref(), Some(it.node.as_str()), 1));
+        for (error, node, count) in attempts.into_iter().chain(checks) {
             let Some(error) = error.filter(|_| !is_application_error(error)) else {
                 continue;
             };
@@ -58,7 +59,7 @@ pub(crate) fn most_common(history: &History) -> Vec<CommonError<'_>> {
                 count: 0,
                 nodes: BTreeSet::new(),
             });
-            entry.count += 1;
+            entry.count += count;
             entry.nodes.extend(node);
         }
     }

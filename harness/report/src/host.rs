@@ -6,13 +6,13 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{
-        Nanos,
+        Nanos, Reorder,
         expr::{EVERY_FAULT, Expr, Scope, Unit},
         millis,
     },
     history::{Class, History, HostSample, Phase},
 };
-use firedrill_recovery::{ALL_CLIENTS, RUN, SystemRecovery, analyze_recovery, samples};
+use firedrill_recovery::{ALL_CLIENTS, RUN, Sample, Sampler, SystemRecovery, analyze_recovery};
 
 use crate::{
     budget::{BudgetResult, BudgetVerdict, evaluate_budgets},
@@ -178,17 +178,15 @@ impl Overload {
         let mut floor = 0.0_f64;
         let systems = history.systems.values();
         for system in systems.filter(|it| expr.system().is_none_or(|name| name == it.name)) {
-            let samples = samples(history, system, class, ALL_CLIENTS);
-            let faults = history.faults_of(&system.name).filter(|_| !samples.is_empty());
-            for fault in faults.filter(|it| [RUN, EVERY_FAULT, &it.id].contains(&expr.fault())) {
-                let Some((from, to)) = fault.effective.zip(fault.heal_requested) else {
-                    continue;
-                };
-                let successes = samples.iter().filter(|it| it.ok && (from..to).contains(&it.done));
-                let mut times: Vec<Nanos> = successes.map(|it| it.done).chain([from, to]).collect();
-                times.sort_unstable();
-                let gaps = times.windows(2).map(|pair| pair[0]..pair[1]);
-                let gap = gaps.max_by_key(|it| it.end.since(it.start)).unwrap_or_default();
+            let faults = history.faults_of(&system.name);
+            let faults = faults.filter(|it| [RUN, EVERY_FAULT, &it.id].contains(&expr.fault()));
+            let windows = faults.filter_map(|it| Some(it.effective?..it.heal_requested?));
+            let sampler = Sampler::new(history, system);
+            let mut samples = sampler.samples(class, ALL_CLIENTS, Nanos(0)..history.load_end()).peekable();
+            if samples.peek().is_none() {
+                continue;
+            }
+            for gap in longest_gaps(samples, windows.collect()) {
                 let overlaps = |it: &&Interval| it.during.start < gap.end && gap.start < it.during.end;
                 let lost: f64 = self.intervals.iter().filter(overlaps).map(|it| it.lost_ms).sum();
                 floor = floor.max(millis(gap.end.since(gap.start)) - lost);
@@ -244,6 +242,37 @@ impl Overload {
         history.latency_margin = Duration::ZERO;
         budgets
     }
+}
+
+/// Returns the longest interval without a success in each window. `samples` must be sorted by `intended`.
+fn longest_gaps<'a>(samples: impl Iterator<Item = Sample<'a>>, mut windows: Vec<Range<Nanos>>) -> Vec<Range<Nanos>> {
+    windows.sort_by_key(|it| it.start);
+    let end = windows.iter().map(|it| it.end).max().unwrap_or_default();
+    let mut gaps = vec![Range::default(); windows.len()];
+    // Each window shrinks to the part after its latest success.
+    let (mut begun, mut open) = (0, Vec::new());
+    let mut succeed = |at: Nanos| {
+        while windows.get(begun).is_some_and(|it| it.start <= at) {
+            open.push(begun);
+            begun += 1;
+        }
+        open.retain(|&index| {
+            let (window, longest): (_, &mut Range<Nanos>) = (&mut windows[index], &mut gaps[index]);
+            let gap = std::mem::replace(&mut window.start, at)..at.min(window.end);
+            if gap.end.since(gap.start) >= longest.end.since(longest.start) {
+                *longest = gap;
+            }
+            at < window.end
+        });
+    };
+    let mut successes = Reorder::default();
+    for sample in samples.take_while(|it| it.intended < end).filter(|it| it.ok) {
+        successes.push(sample.done);
+        successes.release(|done| *done < sample.intended, &mut succeed);
+    }
+    successes.finish(&mut succeed);
+    succeed(Nanos(u64::MAX));
+    gaps
 }
 
 /// Makes the budgets inconclusive that are exceeded by less than the generator lagged, if it lagged beyond its limit.

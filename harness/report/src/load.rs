@@ -1,6 +1,7 @@
 //! Totals of the load that a run offered.
 
-use firedrill_core::history::{History, LogicalOp, Outcome};
+use firedrill_core::history::{History, LogicalOp, Outcome, SystemView};
+use firedrill_recovery::Quantiles;
 
 /// Counts of the offered operations by outcome, and the load generator's health.
 #[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, schemars::JsonSchema)]
@@ -45,11 +46,11 @@ impl LoadSummary {
 }
 
 /// Returns the operations that count as load, which excludes setup, reconnects and checks.
-pub(crate) fn load_operations(history: &History) -> impl Iterator<Item = &LogicalOp> {
+pub(crate) fn load_operations(history: &History) -> impl Iterator<Item = LogicalOp<'_>> {
     history
         .systems
         .values()
-        .flat_map(|s| &s.operations)
+        .flat_map(SystemView::operations)
         .filter(|o| o.class.is_load(o.session))
 }
 
@@ -60,7 +61,7 @@ pub(crate) fn load_summary(history: &History) -> LoadSummary {
         idle_processors: history.phases.idle_processors().map(|it| (it * 100.0).round() / 100.0),
         ..LoadSummary::default()
     };
-    let mut lags: Vec<std::time::Duration> = Vec::new();
+    let mut lags = Quantiles::default();
     for operation in load_operations(history) {
         load.offered += 1;
         match operation.outcome {
@@ -70,11 +71,10 @@ pub(crate) fn load_summary(history: &History) -> LoadSummary {
             Outcome::Shed => load.shed += 1,
         }
         if operation.outcome != Outcome::Shed {
-            lags.push(operation.sent.since(operation.intended));
+            lags.add(operation.sent.since(operation.intended));
         }
     }
-    lags.sort_unstable();
-    if let Some(p99) = firedrill_core::base::stats::percentile(&lags, 99) {
+    if let Some((_, p99)) = lags.percentile(99) {
         load.lag_p99_ms = (firedrill_core::base::millis(p99) * 1000.0).round() / 1000.0;
     }
     load

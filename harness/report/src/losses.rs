@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::{base::Nanos, history::Item};
+use firedrill_core::{base::Nanos, history::{Item, Name}};
 
 /// Losses that were scheduled further apart than this belong to different periods.
 const PERIOD_GAP: Duration = Duration::from_secs(1);
@@ -43,46 +43,64 @@ pub(crate) struct Share {
     pub(crate) total: u64,
 }
 
-fn node_of(item: &Item) -> &str {
-    item.acked_by.as_deref().unwrap_or("unknown")
+/// A lost write, or the write of a lost delivery.
+pub(crate) struct Lost<'a> {
+    intended: Nanos,
+    node: &'a str,
+    key: &'a str,
+}
+
+impl<'a> Lost<'a> {
+    pub(crate) fn of(item: Item<'a>) -> Self {
+        Self {
+            intended: item.intended,
+            node: item.acked_by.map_or("unknown", Name::as_str),
+            key: item.log,
+        }
+    }
 }
 
 impl Losses {
     /// Groups `lost`, which is part of `all`. An item appears once for each delivery. `None` if nothing was lost.
     pub(crate) fn of<'a>(
         what: &'static str,
-        mut lost: Vec<&'a Item>,
-        all: impl Iterator<Item = &'a Item> + Clone,
+        mut lost: Vec<Lost<'a>>,
+        all: impl Iterator<Item = Item<'a>>,
     ) -> Option<Self> {
         if lost.is_empty() {
             return None;
         }
         lost.sort_by_key(|item| item.intended);
-        let period = |items: &[&Item]| Period {
+        let period = |items: &[Lost<'_>]| Period {
             from: items[0].intended,
             to: items[items.len() - 1].intended,
             lost: items.len(),
-            nodes: items.iter().map(|item| node_of(item).to_owned()).collect(),
-            keys: items.iter().map(|item| item.log.as_str().to_owned()).collect(),
+            nodes: items.iter().map(|item| item.node.to_owned()).collect(),
+            keys: items.iter().map(|item| item.key.to_owned()).collect(),
         };
         let periods = lost.chunk_by(|a, b| b.intended.since(a.intended) <= PERIOD_GAP);
+        let (mut nodes, mut keys) = (Counts::new(), Counts::new());
+        for item in &lost {
+            nodes.entry(item.node).or_default().0 += 1;
+            keys.entry(item.key).or_default().0 += 1;
+        }
+        for item in all.map(Lost::of) {
+            nodes.entry(item.node).or_default().1 += 1;
+            keys.entry(item.key).or_default().1 += 1;
+        }
         Some(Self {
             what,
             periods: periods.map(period).collect(),
-            nodes: shares(&lost, all.clone(), node_of),
-            keys: shares(&lost, all, |item| item.log.as_str()),
+            nodes: shares(nodes),
+            keys: shares(keys),
         })
     }
 }
 
-fn shares<'a>(lost: &[&'a Item], all: impl Iterator<Item = &'a Item>, name_of: fn(&Item) -> &str) -> Vec<Share> {
-    let mut counts: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-    for item in lost {
-        counts.entry(name_of(item)).or_default().0 += 1;
-    }
-    for item in all {
-        counts.entry(name_of(item)).or_default().1 += 1;
-    }
+/// The lost and the total number, by name.
+type Counts<'a> = BTreeMap<&'a str, (u64, u64)>;
+
+fn shares(counts: Counts<'_>) -> Vec<Share> {
     let share = |(name, (lost, total)): (&str, _)| Share {
         name: name.to_owned(),
         lost,

@@ -7,17 +7,19 @@ use std::{
 
 use firedrill_check::{DeliveryIndex, lost_writes};
 use firedrill_core::{
-    base::{Nanos, millis, stats::percentile},
-    history::{Class, Delivery, History, Outcome, SystemView},
+    base::{Nanos, millis},
+    history::{Class, Delivery, History, LogicalOp, Outcome, SystemView},
 };
-use firedrill_recovery::{pending_series, sessions_series};
+use firedrill_recovery::{Quantiles, sessions_series};
 
-use crate::losses::Losses;
+use crate::{hlog::{self, Latencies}, losses::{Losses, Lost}};
 
 /// Maximum number of buckets. This bounds the chart's resolution and the file size.
 const BUCKETS_MAX: u64 = 600;
 /// Minimum bucket width.
 const BUCKET_MIN: Duration = Duration::from_millis(100);
+/// Later operations are counted in the last interval of the latency log.
+const SECONDS_MAX: u64 = 100_000;
 
 /// One bucket of one class.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -56,80 +58,182 @@ pub struct Series {
     pub(crate) losses: Vec<Losses>,
 }
 
+/// The time series and the latency log of a run, which share one pass over its operations and deliveries.
+#[derive(Clone, Debug)]
+pub(crate) struct OverTime {
+    /// By system.
+    pub(crate) series: BTreeMap<String, Series>,
+    /// The contents of latency.hlog, or why it could not be written.
+    pub(crate) latency_log: Result<Vec<u8>, String>,
+}
+
+impl OverTime {
+    pub(crate) fn of(history: &History) -> Self {
+        let start = |system| {
+            let builder = SeriesBuilder::new(history, system);
+            (builder, system.operations().peekable(), system.deliveries().peekable())
+        };
+        let mut systems: Vec<_> = history.systems.values().map(start).collect();
+        let second_of = |at: Nanos| at.since(Nanos(0)).as_secs().min(SECONDS_MAX);
+        let mut next_second = |latencies: &mut Latencies| {
+            let next = systems.iter_mut().flat_map(|(_, operations, deliveries)| {
+                [
+                    operations.peek().map(|it| it.intended),
+                    deliveries.peek().map(|it| it.item.intended),
+                ]
+            });
+            let second = second_of(next.flatten().min()?);
+            for (builder, operations, deliveries) in &mut systems {
+                while let Some(it) = operations.next_if(|it| second_of(it.intended) <= second) {
+                    builder.add_operation(&it);
+                    if it.outcome == Outcome::Ok {
+                        latencies.record(it.class, it.latency());
+                    }
+                }
+                while let Some(it) = deliveries.next_if(|it| second_of(it.item.intended) <= second) {
+                    builder.add_delivery(&it);
+                    if let Some(shown) = it.delivered {
+                        latencies.record(Class::Deliver, shown.since(it.item.intended));
+                    }
+                }
+            }
+            Some(second)
+        };
+        let latency_log = hlog::write(&mut next_second).map_err(|error| error.to_string());
+        // After an error in the log, the series still need the rest.
+        while next_second(&mut Latencies::default()).is_some() {}
+        let series = systems.into_iter().map(|(it, ..)| (it.system.name.clone(), it.finish()));
+        Self {
+            series: series.collect(),
+            latency_log,
+        }
+    }
+}
+
 /// Builds the time series of `system`.
 #[must_use]
 pub fn series(history: &History, system: &SystemView) -> Series {
-    let width = width(history);
-    let buckets = bucket_of(history.ended, width) + 1;
-    let mut classes: BTreeMap<Class, (Vec<Bucket>, Vec<Vec<f64>>)> = BTreeMap::new();
-    let mut record = |class, intended: Nanos, done: Nanos, outcome: Outcome, is_lost: bool| {
-        let (list, latencies) = classes
-            .entry(class)
-            .or_insert_with(|| (vec![Bucket::default(); buckets], vec![Vec::new(); buckets]));
-        let scheduled = bucket_of(intended, width).min(buckets - 1);
-        let bucket = &mut list[scheduled];
+    let mut builder = SeriesBuilder::new(history, system);
+    system.operations().for_each(|it| builder.add_operation(&it));
+    system.deliveries().for_each(|it| builder.add_delivery(&it));
+    builder.finish()
+}
+
+/// The buckets of one class, which are filled in order.
+struct ClassBuckets {
+    list: Vec<Bucket>,
+    current: usize,
+    /// Those of the current bucket.
+    latencies: Quantiles,
+}
+
+impl ClassBuckets {
+    fn finish_bucket(&mut self) {
+        let (bucket, mut latencies) = (&mut self.list[self.current], std::mem::take(&mut self.latencies));
+        let mut percentile = |percent| latencies.percentile(percent).map(|(_, high)| millis(high));
+        (bucket.p50_ms, bucket.p99_ms) = (percentile(50), percentile(99));
+    }
+}
+
+/// Builds a [`Series`] from operations and deliveries, each in the order of their scheduled times.
+struct SeriesBuilder<'a> {
+    system: &'a SystemView,
+    index: DeliveryIndex<'a>,
+    width: Duration,
+    classes: BTreeMap<Class, ClassBuckets>,
+    /// How the number of pending deliveries changes in each bucket.
+    pending: Vec<i64>,
+    lost_operations: BTreeSet<u64>,
+    lost_deliveries: Vec<Lost<'a>>,
+}
+
+impl<'a> SeriesBuilder<'a> {
+    fn new(history: &'a History, system: &'a SystemView) -> Self {
+        let width = width(history);
+        Self {
+            system,
+            index: DeliveryIndex::of(history, system),
+            width,
+            classes: BTreeMap::new(),
+            pending: vec![0; bucket_of(history.ended, width) + 1],
+            lost_operations: lost_writes(system).map(|item| item.operation).collect(),
+            lost_deliveries: Vec::new(),
+        }
+    }
+
+    fn bucket(&self, at: Nanos) -> usize {
+        bucket_of(at, self.width).min(self.pending.len() - 1)
+    }
+
+    fn add_operation(&mut self, it: &LogicalOp<'_>) {
+        let is_lost = self.lost_operations.contains(&it.id);
+        self.record(it.class, it.intended, (it.done, it.outcome), is_lost);
+    }
+
+    fn add_delivery(&mut self, it: &Delivery<'a>) {
+        let is_lost = it.delivered.is_none() && it.is_due() && self.index.status(*it).is_missing();
+        self.lost_deliveries.extend(is_lost.then(|| Lost::of(it.item)));
+        self.record(Class::Deliver, it.item.intended, outcome_of(it), is_lost);
+        if let Some(acked) = it.item.acked.filter(|acked| it.delivered.is_none_or(|shown| shown > *acked)) {
+            let (from, to) = (self.bucket(acked), it.delivered.map(|shown| self.bucket(shown)));
+            self.pending[from] += 1;
+            if let Some(to) = to {
+                self.pending[to] -= 1;
+            }
+        }
+    }
+
+    fn record(&mut self, class: Class, intended: Nanos, (done, outcome): (Nanos, Outcome), is_lost: bool) {
+        let (scheduled, completed) = (self.bucket(intended), self.bucket(done));
+        let buckets = self.classes.entry(class).or_insert_with(|| ClassBuckets {
+            list: vec![Bucket::default(); self.pending.len()],
+            current: scheduled,
+            latencies: Quantiles::default(),
+        });
+        if scheduled != buckets.current {
+            buckets.finish_bucket();
+            buckets.current = scheduled;
+        }
+        let bucket = &mut buckets.list[scheduled];
         bucket.offered += 1;
         bucket.lost += u64::from(is_lost);
         match outcome {
             Outcome::Ok => {
-                latencies[scheduled].push(millis(done.since(intended)));
-                list[bucket_of(done, width).min(buckets - 1)].done_ok += 1;
+                buckets.latencies.add(done.since(intended));
+                buckets.list[completed].done_ok += 1;
             }
             _ if is_lost => {}
             Outcome::Failed => bucket.failed += 1,
             Outcome::Unknown => bucket.unknown += 1,
             Outcome::Shed => bucket.shed += 1,
         }
-    };
-    let writes: Vec<_> = lost_writes(system).collect();
-    let lost_operations: BTreeSet<u64> = writes.iter().map(|item| item.operation).collect();
-    for it in &system.operations {
-        record(
-            it.class,
-            it.intended,
-            it.done,
-            it.outcome,
-            lost_operations.contains(&it.id),
-        );
     }
-    let (index, mut deliveries) = (DeliveryIndex::of(history, system), Vec::new());
-    for delivery in system.deliveries() {
-        let (done, outcome) = outcome_of(delivery);
-        let is_lost = delivery.is_due() && index.status(delivery).is_missing();
-        deliveries.extend(is_lost.then_some(delivery.item));
-        record(Class::Deliver, delivery.item.intended, done, outcome, is_lost);
-    }
-    let acknowledged = system.items.values().filter(|item| item.acked.is_some());
-    let due = system.deliveries().filter(Delivery::is_due).map(|it| it.item);
-    let losses = [
-        Losses::of("writes", writes, acknowledged),
-        Losses::of("deliveries", deliveries, due),
-    ];
-    Series {
-        losses: losses.into_iter().flatten().collect(),
-        width,
-        classes: classes
-            .into_iter()
-            .map(|(class, (list, latencies))| (class, with_percentiles(list, latencies)))
-            .collect(),
-        sessions: at_ends(
-            sessions_series(system, &|_| true)
-                .into_iter()
-                .map(|(at, n)| (at, n as u64)),
-            width,
-            buckets,
-        ),
-        pending: at_ends(
-            pending_series(system, &|_| true)
-                .into_iter()
-                .map(|(at, n)| (at, u64::try_from(n).unwrap_or(0))),
-            width,
-            buckets,
-        ),
+
+    fn finish(mut self) -> Series {
+        let system = self.system;
+        let acknowledged = system.items().filter(|item| item.acked.is_some());
+        let due = system.deliveries().filter(Delivery::is_due).map(|it| it.item);
+        let losses = [
+            Losses::of("writes", lost_writes(system).map(Lost::of).collect(), acknowledged),
+            Losses::of("deliveries", self.lost_deliveries, due),
+        ];
+        let sessions = sessions_series(system, &|_| true).into_iter();
+        let pending = self.pending.iter().scan(0, |pending, change| {
+            *pending += change;
+            Some(u64::try_from(*pending).unwrap_or(0))
+        });
+        self.classes.values_mut().for_each(ClassBuckets::finish_bucket);
+        Series {
+            losses: losses.into_iter().flatten().collect(),
+            width: self.width,
+            classes: self.classes.into_iter().map(|(class, it)| (class, it.list)).collect(),
+            sessions: at_ends(sessions.map(|(at, n)| (at, n as u64)), self.width, self.pending.len()),
+            pending: pending.collect(),
+        }
     }
 }
 
-fn outcome_of(delivery: Delivery<'_>) -> (Nanos, Outcome) {
+fn outcome_of(delivery: &Delivery<'_>) -> (Nanos, Outcome) {
     use firedrill_core::history::CommitStatus;
     match (delivery.delivered, delivery.item.commit_status) {
         (Some(shown), _) => (shown, Outcome::Ok),
@@ -149,16 +253,8 @@ pub(crate) fn width(history: &History) -> Duration {
 }
 
 fn bucket_of(at: Nanos, width: Duration) -> usize {
-    let bucket = u128::from(at.0) / width.as_nanos().max(1);
-    usize::try_from(bucket.min(u128::from(BUCKETS_MAX))).unwrap_or(0)
-}
-
-fn with_percentiles(mut list: Vec<Bucket>, latencies: Vec<Vec<f64>>) -> Vec<Bucket> {
-    for (bucket, mut latencies) in list.iter_mut().zip(latencies) {
-        latencies.sort_unstable_by(f64::total_cmp);
-        (bucket.p50_ms, bucket.p99_ms) = (percentile(&latencies, 50), percentile(&latencies, 99));
-    }
-    list
+    let bucket = at.0 / Nanos::from_duration(width).0.max(1);
+    usize::try_from(bucket.min(BUCKETS_MAX)).unwrap_or(0)
 }
 
 /// Returns the last value at each bucket's end.

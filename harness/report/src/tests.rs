@@ -744,7 +744,7 @@ fn series_totals_match_the_history() {
         .sum();
     let systems = analysis.history.systems.values();
     let sends = systems
-        .flat_map(|s| &s.operations)
+        .flat_map(|s| s.operations())
         .filter(|o| o.class == firedrill_core::history::Class::Send);
     assert_eq!(offered, sends.count() as u64);
     let log = output(&analysis, "latency.hlog");

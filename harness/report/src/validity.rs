@@ -71,7 +71,8 @@ pub(crate) fn why_metrics_invalid(history: &History, load: &LoadSummary) -> Opti
     check_shedding(history, load, &mut problems);
     // Metrics count these as failures, so that they cannot hide an outage. But they are not the system's.
     let shed = load_operations(history).filter(|it| it.outcome == Outcome::Shed);
-    let codes = shed.filter_map(|it| ErrorCode::of(it.error.as_deref()?));
+    let shed = shed.take(usize::try_from(load.shed).unwrap_or(usize::MAX));
+    let codes = shed.filter_map(|it| ErrorCode::of(it.error?));
     let own = codes.filter(|code| matches!(code, ErrorCode::BehindSchedule | ErrorCode::NoSocket));
     if let count @ 1.. = own.count() {
         problems.push(format!(
@@ -135,7 +136,7 @@ fn shedding_cause(history: &History) -> Option<String> {
             *sent_by_second.entry(operation.sent.0 / 1_000_000_000).or_default() += 1;
         } else {
             *codes
-                .entry(operation.error.as_deref().and_then(ErrorCode::of))
+                .entry(operation.error.and_then(|it| ErrorCode::of(it)))
                 .or_default() += 1;
         }
     }
@@ -195,11 +196,11 @@ fn check_traffic(history: &History, problems: &mut Vec<String>) {
                 continue;
             }
             let systems = history.systems.values().filter(|s| s.name == load.system);
-            let offered = systems
-                .flat_map(|s| &s.operations)
-                .filter(|o| classes.contains(&o.class) && o.intended >= from && o.intended < to)
-                .count() as u64;
-            if offered < history.plan().validity.min_operations.into() {
+            let needed = history.plan().validity.min_operations;
+            let operations = systems.flat_map(|s| s.operations_in(from..to));
+            let operations = operations.filter(|o| classes.contains(&o.class));
+            let offered = operations.take(needed as usize).count();
+            if offered < needed as usize {
                 problems.push(format!(
                     "too little traffic: {offered} operations ({}) in the {} phase, at least {} are needed",
                     load.class.name(),

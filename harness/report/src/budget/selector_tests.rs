@@ -111,7 +111,7 @@ fn every_metric_honours_or_rejects_every_selector() {
             let expr: Expr = format!("{class}[{system}{key}:{value}].{} {limit}", metric.name)
                 .parse()
                 .ok()?;
-            Some(evaluate_budget(&analysis.history, &analysis.recovery, &admin, &expr).actual)
+            Some(evaluate_budget(&analysis.history, &analysis.recovery, &admin, &OnceCell::new(), &expr).actual)
         });
         let may_reject = matches!(key, "zone" | "cohort") && !metric.is_per_group();
         if first == second && !(may_reject && first.is_none()) {
@@ -134,7 +134,7 @@ fn service_level_of_a_fault_covers_its_effect_to_its_heal() {
     let success = |events: Vec<Event>, fault: &str| {
         let analysis = analyze_events(script.header(), events, None);
         let expr = format!("send[fault:{fault}].success >= 60%").parse().unwrap();
-        let result = evaluate_budget(&analysis.history, &analysis.recovery, &[], &expr);
+        let result = evaluate_budget(&analysis.history, &analysis.recovery, &[], &OnceCell::new(), &expr);
         (result.actual.value(), result.verdict)
     };
     for (fault, expected) in [

@@ -101,12 +101,13 @@ impl SystemTimeline {
     fn of(analysis: &RunAnalysis, system: &SystemView, from: Nanos) -> Self {
         let history = &analysis.history;
         let series = analysis.series(system);
-        let during_load = |class: Class| {
-            let mut operations = system.operations.iter();
-            class == Class::Deliver
-                || operations.any(|it| it.class == class && (from..history.load_end()).contains(&it.intended))
+        let during_load = |class: Class, buckets: &[Bucket]| {
+            let start = |index: u32| Nanos(0).plus(series.width * index).max(from).min(history.load_end());
+            let busy = (0..).zip(buckets).filter(|(_, bucket)| bucket.offered > 0);
+            let mut operations = busy.flat_map(|(index, _)| system.operations_in(start(index)..start(index + 1)));
+            class == Class::Deliver || operations.any(|it| it.class == class)
         };
-        let classes = series.classes.iter().filter(|(class, _)| during_load(**class));
+        let classes = series.classes.iter().filter(|(class, buckets)| during_load(**class, buckets));
         let classes = classes.map(|(class, buckets)| ClassSeries::of(history, *class, buckets));
         let outages = lanes::outages(analysis, system);
         let recovery = lanes::recovery(analysis, system);
