@@ -7,7 +7,13 @@ use firedrill_core::{
     history::SystemView,
 };
 
-use crate::{episode::Episode, harness_lag::STALL_THRESHOLD, measurement::Measurement, sample::{Members, Sample}, status::StatusContext};
+use crate::{
+    episode::Episode,
+    harness_lag::STALL_THRESHOLD,
+    measurement::Measurement,
+    sample::{Members, Sample},
+    status::StatusContext,
+};
 
 /// A backlog that forms after the heal counts if it lasts this long and exceeds twice the usual level. Less is jitter.
 const BACKLOG_MIN: Duration = Duration::from_millis(250);
@@ -151,7 +157,9 @@ pub(crate) struct BacklogBuilder {
 
 impl BacklogBuilder {
     pub(crate) fn new(mut usual: UsualBacklog, episodes: &[Episode]) -> Self {
-        usual.level.finish(UsualBacklog::raise(&usual.steady, &mut usual.highest));
+        usual
+            .level
+            .finish(UsualBacklog::raise(&usual.steady, &mut usual.highest));
         let mut heals: Vec<Nanos> = episodes.iter().filter_map(Episode::heal).collect();
         heals.sort_unstable();
         let backlog = Backlog {
@@ -196,7 +204,12 @@ impl BacklogBuilder {
 
 /// Returns the time from the heal until the messages held up by the fault are delivered and the backlog has returned,
 /// for the last time, to its highest level of the steady phase. `None` without a heal or without acknowledged messages.
-pub(crate) fn drained(context: &StatusContext<'_>, episode: &Episode, members: &Members, backlog: Option<&Backlog>) -> Measurement {
+pub(crate) fn drained(
+    context: &StatusContext<'_>,
+    episode: &Episode,
+    members: &Members,
+    backlog: Option<&Backlog>,
+) -> Measurement {
     let Some(healed) = episode.healed.filter(|_| episode.heals) else {
         return if episode.heals {
             Measurement::Never

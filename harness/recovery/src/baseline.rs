@@ -7,7 +7,10 @@ use firedrill_core::{
     history::{Class, History, p99_max_ms},
 };
 
-use crate::{quantiles::Quantiles, sample::{ALL_CLIENTS, Sample, count}};
+use crate::{
+    quantiles::Quantiles,
+    sample::{ALL_CLIENTS, Sample, count},
+};
 
 /// The default minimum success ratio.
 const SUCCESS_MIN: f64 = 0.999;

@@ -31,7 +31,12 @@ pub(crate) fn second_dip(
             break;
         }
         while let Some(next) = samples.get(until)
-            && next.intended < if rank(samples, until) < rank(samples, from) + OPERATIONS_MIN { end } else { window_end }
+            && next.intended
+                < if rank(samples, until) < rank(samples, from) + OPERATIONS_MIN {
+                    end
+                } else {
+                    window_end
+                }
         {
             bad += usize::from(baseline.is_bad(next));
             late += usize::from(baseline.is_harness_lag(next));

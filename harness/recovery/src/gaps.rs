@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use firedrill_core::{base::{LookupMap, Nanos, millis, sort_nearly_sorted}, history::Name};
+use firedrill_core::{
+    base::{LookupMap, Nanos, millis, sort_nearly_sorted},
+    history::Name,
+};
 use serde::Serialize;
 
 use crate::{
@@ -271,7 +274,11 @@ impl<'a> Traffic<'a> {
             .filter(|(begin, end)| is_known((begin.at, end.at)))
             .max_by_key(|(begin, end)| end.at.since(begin.at));
         let thinned = thinned.map(|(value, high): (Duration, Duration)| {
-            Measurement::interval(millis(value), millis(value), millis(high.saturating_sub(value) + spacing))
+            Measurement::interval(
+                millis(value),
+                millis(value),
+                millis(high.saturating_sub(value) + spacing),
+            )
         });
         let known = longest.map(|(begin, end)| self.measure(begin, end));
         known.into_iter().chain(thinned).reduce(Measurement::longer)

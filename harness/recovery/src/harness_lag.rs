@@ -45,7 +45,11 @@ pub(crate) struct HarnessLag {
 }
 
 impl HarnessLag {
-    pub(crate) fn of<'a>(system: &SystemView, operations: impl Iterator<Item = LogicalOp<'a>>, is_coarse: bool) -> Self {
+    pub(crate) fn of<'a>(
+        system: &SystemView,
+        operations: impl Iterator<Item = LogicalOp<'a>>,
+        is_coarse: bool,
+    ) -> Self {
         let sent = operations.filter_map(|it| Some((it.intended, it.intended.plus(lag(&it)?))));
         let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
         Self {
@@ -71,7 +75,10 @@ impl HarnessLag {
 
     /// Builds the index from (scheduled, sent) pairs sorted by scheduled time.
     fn new(operations: impl Iterator<Item = (Nanos, Nanos)>, is_coarse: bool) -> Self {
-        let mut late = Self { is_coarse, ..Self::default() };
+        let mut late = Self {
+            is_coarse,
+            ..Self::default()
+        };
         let mut last_send = Nanos(0);
         for (intended, sent) in operations {
             if sent.since(intended) >= STALL_THRESHOLD {
@@ -119,11 +126,14 @@ mod tests {
 
     /// One operation every 10 ms. Those due in a stall from 1000 to 1200 ms are sent when it ends.
     fn with_stall() -> HarnessLag {
-        HarnessLag::new((0..300).map(|n| {
-            let intended = at(n * 10 + 5);
-            let stalls = intended >= at(1000) && intended < at(1200);
-            (intended, if stalls { at(1200) } else { intended })
-        }), false)
+        HarnessLag::new(
+            (0..300).map(|n| {
+                let intended = at(n * 10 + 5);
+                let stalls = intended >= at(1000) && intended < at(1200);
+                (intended, if stalls { at(1200) } else { intended })
+            }),
+            false,
+        )
     }
 
     #[test]
@@ -185,7 +195,11 @@ mod tests {
 
     #[test]
     fn coarse_lag_is_at_most_the_resolution_higher() {
-        let sends = || (0..3000).filter(|ms| ms % 500 < 400).map(|ms| (at(ms), at(ms + ms % 2)));
+        let sends = || {
+            (0..3000)
+                .filter(|ms| ms % 500 < 400)
+                .map(|ms| (at(ms), at(ms + ms % 2)))
+        };
         let (exact, coarse) = (HarnessLag::new(sends(), false), HarnessLag::new(sends(), true));
         assert_eq!(coarse.sent.len(), 12);
         for ms in 0..4000 {

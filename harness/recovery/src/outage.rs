@@ -78,7 +78,13 @@ pub(crate) struct PrefixSums<'a> {
 }
 
 impl<'a> PrefixSums<'a> {
-    pub(crate) fn new(samples: &'a [Sample<'a>], totals: &'a Totals<'a>, baseline: &Baseline, stable_for: Duration, load_end: Nanos) -> Self {
+    pub(crate) fn new(
+        samples: &'a [Sample<'a>],
+        totals: &'a Totals<'a>,
+        baseline: &Baseline,
+        stable_for: Duration,
+        load_end: Nanos,
+    ) -> Self {
         let (mut failed_before, mut slow_before) = (vec![0], vec![0]);
         let (mut failed, mut slow) = (0, 0);
         let (mut bad, mut service_bad) = (Vec::new(), Vec::new());
@@ -132,7 +138,9 @@ impl<'a> PrefixSums<'a> {
     /// Returns the first index that is at least `operations` after `at`. It may be beyond the end.
     fn after(&self, at: usize, operations: usize) -> usize {
         let mut later = at..at + operations;
-        later.find(|it| self.operations(at, *it) >= operations).unwrap_or(at + operations)
+        later
+            .find(|it| self.operations(at, *it) >= operations)
+            .unwrap_or(at + operations)
     }
 
     /// Returns the last index that is at least `operations` before `at`, or else the first.
@@ -194,7 +202,10 @@ impl<'a> PrefixSums<'a> {
 
     /// Returns the fraction of bad operations in `from..to`.
     fn bad_fraction(&self, from: usize, to: usize) -> f64 {
-        ratio(self.bad[from..to].iter().filter(|b| **b).count(), self.operations(from, to))
+        ratio(
+            self.bad[from..to].iter().filter(|b| **b).count(),
+            self.operations(from, to),
+        )
     }
 
     /// Returns the change point at which the outage starts, in the window starting at `at`. See the module docs.
@@ -570,7 +581,10 @@ fn split(outages: &[Outage], sums: &PrefixSums<'_>, fault_starts: &[Nanos]) -> V
         let bad: Vec<usize> = (begin..end).filter(|i| sums.bad[*i]).collect();
         let longest_by_chance = by_chance(begin, end);
         let (mut ranges, mut from) = (Vec::new(), begin);
-        for pair in bad.windows(2).filter(|pair| sums.operations(pair[0], pair[1]) > OPERATIONS_MIN) {
+        for pair in bad
+            .windows(2)
+            .filter(|pair| sums.operations(pair[0], pair[1]) > OPERATIONS_MIN)
+        {
             let (up, down) = (pair[0] + 1, pair[1]);
             let long = samples[down].intended.since(samples[up].intended) >= UPTIME_MIN;
             let healthy = samples[up].intended..=baseline.onset(&samples[down]);

@@ -74,7 +74,9 @@ mod tests {
     #[test]
     fn exact_up_to_the_limit_and_then_within_a_thousandth() {
         let mut values = Quantiles::default();
-        (1..=EXACT_MAX as u64).rev().for_each(|us| values.add(Duration::from_micros(us)));
+        (1..=EXACT_MAX as u64)
+            .rev()
+            .for_each(|us| values.add(Duration::from_micros(us)));
         let median = Duration::from_micros(EXACT_MAX as u64 / 2);
         assert_eq!(values.percentile(50), Some((median, median)));
         assert_eq!(values.at_rank(EXACT_MAX), None);

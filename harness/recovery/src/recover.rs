@@ -149,57 +149,64 @@ fn rows_of_subset(
     (episodes, starts): (&[Episode], &[Nanos]),
     shared: impl Iterator<Item = SharedMetrics>,
     Subset { class, group, members }: Subset<'_>,
-    Collected { samples, totals, baseline, backlog }: Collected<'_>,
+    Collected {
+        samples,
+        totals,
+        baseline,
+        backlog,
+    }: Collected<'_>,
     found: &mut SystemRecovery,
 ) -> Vec<Row> {
     let history = context.history;
-            let stable_for = history.stable_for();
-            // A surge can make an episode dense on average. An outage in its quiet parts must still be found.
-            let extends = class.info().trigger != Trigger::Connection
-                && episodes.iter().any(|episode| is_dense(&samples, episode, stable_for));
-            let sums =
-                baseline.map(|it| PrefixSums::new(&samples, &totals, &it, stable_for, history.load_end()).extending(extends));
-            let series = baseline.map(|it| Series::of(&samples, &totals, &it)).unwrap_or_default();
-            let outages = |success_min| Some(Outages::of(sums.as_ref()?, success_min, &series.outages, starts));
-            let own = baseline.and_then(|it| outages(it.success_min));
-            let (whole, pieces) = own.map(|it| (it.whole, it.pieces)).unzip();
-            let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
-            let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
-            let builder = RowBuilder {
-                history,
-                system: context.system,
-                context,
-                class,
-                group,
-                members,
-                index: SampleIndex::new(&samples),
-                users: users.len(),
-                backlog,
-                unevaluated: sums.as_ref().map(PrefixSums::unevaluated).unwrap_or_default(),
-                tolerated: baseline
-                    .zip(pieces.as_deref())
-                    .map(|(baseline, pieces)| tolerated(&samples, &baseline, &series, pieces, starts))
-                    .unwrap_or_default(),
-                series: &series,
-                outages: pieces.and_then(with_onsets),
-                outages_by_threshold: THRESHOLDS
-                    .iter()
-                    .filter_map(|(name, ratio)| Some((*name, *ratio, with_onsets(outages(*ratio)?.pieces)?)))
-                    .collect(),
-                samples: &samples,
-totals: &totals,
-                baseline,
-            };
-            if group == ALL_CLIENTS {
-                found.baselines.extend(baseline.map(|baseline| (class, baseline)));
-                found.outages.extend(whole.map(|whole| (class, whole)));
-                found.downtime.extend(
-                    builder
-                        .outages
-                        .as_ref()
-                        .map(|pieces| (class, pieces.iter().map(|it| it.0).collect())),
-                );
-            }
+    let stable_for = history.stable_for();
+    // A surge can make an episode dense on average. An outage in its quiet parts must still be found.
+    let extends = class.info().trigger != Trigger::Connection
+        && episodes.iter().any(|episode| is_dense(&samples, episode, stable_for));
+    let sums =
+        baseline.map(|it| PrefixSums::new(&samples, &totals, &it, stable_for, history.load_end()).extending(extends));
+    let series = baseline
+        .map(|it| Series::of(&samples, &totals, &it))
+        .unwrap_or_default();
+    let outages = |success_min| Some(Outages::of(sums.as_ref()?, success_min, &series.outages, starts));
+    let own = baseline.and_then(|it| outages(it.success_min));
+    let (whole, pieces) = own.map(|it| (it.whole, it.pieces)).unzip();
+    let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
+    let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
+    let builder = RowBuilder {
+        history,
+        system: context.system,
+        context,
+        class,
+        group,
+        members,
+        index: SampleIndex::new(&samples),
+        users: users.len(),
+        backlog,
+        unevaluated: sums.as_ref().map(PrefixSums::unevaluated).unwrap_or_default(),
+        tolerated: baseline
+            .zip(pieces.as_deref())
+            .map(|(baseline, pieces)| tolerated(&samples, &baseline, &series, pieces, starts))
+            .unwrap_or_default(),
+        series: &series,
+        outages: pieces.and_then(with_onsets),
+        outages_by_threshold: THRESHOLDS
+            .iter()
+            .filter_map(|(name, ratio)| Some((*name, *ratio, with_onsets(outages(*ratio)?.pieces)?)))
+            .collect(),
+        samples: &samples,
+        totals: &totals,
+        baseline,
+    };
+    if group == ALL_CLIENTS {
+        found.baselines.extend(baseline.map(|baseline| (class, baseline)));
+        found.outages.extend(whole.map(|whole| (class, whole)));
+        found.downtime.extend(
+            builder
+                .outages
+                .as_ref()
+                .map(|pieces| (class, pieces.iter().map(|it| it.0).collect())),
+        );
+    }
     let mut gaps = Gaps::new(&samples, &totals);
     let row = |(episode, shared)| builder.row(episode, &shared, gaps.worst(episode));
     episodes.iter().zip(shared).map(row).collect()

@@ -340,7 +340,10 @@ impl RowBuilder<'_> {
     /// Returns zero, bounded by the longest interval after `origin` in which nothing was sent to a `relevant` shard, other than
     /// tolerated failures: an outage could have hidden there. `None` without a fault or without such traffic.
     fn zero_impact(&self, episode: &Episode, origin: Nanos, relevant: impl Fn(&Name) -> bool) -> Measurement {
-        let traffic = self.between(origin, episode.horizon).iter().filter(|s| relevant(s.shard));
+        let traffic = self
+            .between(origin, episode.horizon)
+            .iter()
+            .filter(|s| relevant(s.shard));
         let mut sent: Vec<Nanos> = traffic
             .clone()
             .filter(|s| s.ok || self.is_in_outage(s))

@@ -157,7 +157,12 @@ impl<'a> Sampler<'a> {
 
     /// Returns the samples of `class` by the clients in `group` that were scheduled both during the load and in
     /// `intended`, in that order.
-    pub fn samples(&self, class: Class, group: &str, intended: Range<Nanos>) -> Box<dyn Iterator<Item = Sample<'a>> + '_> {
+    pub fn samples(
+        &self,
+        class: Class,
+        group: &str,
+        intended: Range<Nanos>,
+    ) -> Box<dyn Iterator<Item = Sample<'a>> + '_> {
         let (load, members) = (load_window(self.history), Members::of(self.system, group));
         let from = intended.start.max(load.start);
         let intended = from..intended.end.min(load.end).max(from);

@@ -61,7 +61,9 @@ impl Run {
 
     /// Returns the longest gap that `from..to` can contain, if none that begins in the run is longer than `step`.
     pub(crate) fn gap_max(&self, (from, to): (Nanos, Nanos), step: Duration) -> Duration {
-        (self.from.since(from) + step).max(to.since(self.to)).min(to.since(from))
+        (self.from.since(from) + step)
+            .max(to.since(self.to))
+            .min(to.since(from))
     }
 }
 
@@ -136,7 +138,10 @@ struct Track<'a> {
 impl<'a> Track<'a> {
     /// Returns whether the sample must be kept.
     fn add(&mut self, sample: &Sample<'a>, is_kept: bool) -> bool {
-        self.span = (if self.count == 0 { sample.intended } else { self.span.0 }, sample.intended);
+        self.span = (
+            if self.count == 0 { sample.intended } else { self.span.0 },
+            sample.intended,
+        );
         self.count += 1;
         let is_wanted = self.wanted.is_some();
         self.wanted.take_if(|until| sample.intended > *until);
@@ -385,7 +390,10 @@ impl<'a> Thinner<'a> {
                 shard: index_of(&mut self.shard_of, sample.shard.id(), &mut self.shards, || {
                     Shard::new(sample)
                 }),
-                tracks: series.filter(|it| !matches!(it, Key::Session(_))).map(&mut track).collect(),
+                tracks: series
+                    .filter(|it| !matches!(it, Key::Session(_)))
+                    .map(&mut track)
+                    .collect(),
             }
         });
         let key = (sample.session, self.routes[route].shard);

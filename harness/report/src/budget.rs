@@ -110,7 +110,9 @@ fn evaluate_budget<'a>(
             let sampler = |it: &'a SystemView| (it.name.as_str(), Sampler::new(history, it));
             let samplers = samplers.get_or_init(|| history.systems.values().map(sampler).collect());
             let systems = systems.filter_map(|(name, _)| history.systems.get(name).zip(samplers.get(name.as_str())));
-            systems.flat_map(|(system, sampler)| service_metrics(history, system, sampler, expr)).collect()
+            systems
+                .flat_map(|(system, sampler)| service_metrics(history, system, sampler, expr))
+                .collect()
         }
         Scope::Operation => {
             let is_selected = |it: &&OperationMetrics| {
@@ -318,7 +320,12 @@ fn selected_windows(history: &History, expr: &Expr) -> Vec<Range<Nanos>> {
 /// Returns a service-level metric in each selected interval; nothing if the system lacks the class or the clients.
 fn service_metrics(history: &History, system: &SystemView, sampler: &Sampler<'_>, expr: &Expr) -> Vec<Measurement> {
     let group = expr.group();
-    let has_samples = |class: &Class| sampler.samples(*class, &group, Nanos(0)..history.load_end()).next().is_some();
+    let has_samples = |class: &Class| {
+        sampler
+            .samples(*class, &group, Nanos(0)..history.load_end())
+            .next()
+            .is_some()
+    };
     let Some(class) = Class::named(&expr.class).filter(has_samples) else {
         return Vec::new();
     };
@@ -360,12 +367,14 @@ fn refused_p99(
         let labels = system.session_groups.get(session);
         group == ALL_CLIENTS || labels.is_some_and(|labels| labels.contains(group))
     };
-    let refused = system.attempts_in(window.start..window.end.max(window.start)).filter(|it| {
-        it.class == class
-            && it.error.as_deref() == Some(OVERLOADED_ERROR)
-            && it.done < history.load_end()
-            && in_group(&it.session)
-    });
+    let refused = system
+        .attempts_in(window.start..window.end.max(window.start))
+        .filter(|it| {
+            it.class == class
+                && it.error.as_deref() == Some(OVERLOADED_ERROR)
+                && it.done < history.load_end()
+                && in_group(&it.session)
+        });
     let mut latencies = Quantiles::default();
     refused.for_each(|it| latencies.add(it.done.since(it.sent)));
     latencies.percentile(99).map_or(Measurement::Unresolved, |(low, high)| {

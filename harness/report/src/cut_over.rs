@@ -21,15 +21,15 @@ pub(crate) struct Gap {
 /// A group of requests, such as those to one shard, indexed so that a query costs time only for its own window.
 pub(crate) struct Traffic<'a> {
     /// Sorted by `intended`.
-    pub(crate) requests: Vec<&'a Attempt>,
+    pub(crate) requests: Vec<Attempt<'a>>,
     successes: Vec<Success>,
     spacing: Duration,
     load_end: Nanos,
 }
 
 impl<'a> Traffic<'a> {
-    pub(crate) fn new(mut requests: Vec<&'a Attempt>, load_end: Nanos) -> Self {
-        requests.sort_by_key(|op| op.intended);
+    pub(crate) fn new(mut requests: Vec<Attempt<'a>>, load_end: Nanos) -> Self {
+        requests.sort_by_key(|op| (op.intended, op.done));
         Self {
             successes: successes(&requests, load_end),
             spacing: spacing(&requests),
@@ -39,7 +39,7 @@ impl<'a> Traffic<'a> {
     }
 
     /// Returns the requests scheduled from `from` until before `to`.
-    pub(crate) fn between(&self, (from, to): (Nanos, Nanos)) -> &[&'a Attempt] {
+    pub(crate) fn between(&self, (from, to): (Nanos, Nanos)) -> &[Attempt<'a>] {
         let before = |at| self.requests.partition_point(|op| op.intended < at);
         &self.requests[before(from)..before(to.max(from))]
     }
@@ -67,14 +67,14 @@ pub(crate) fn longest_gap(groups: &[&Traffic<'_>], windows: &[(Nanos, Nanos)]) -
 
 /// Returns the operations on conversations that changed shard during the interval, as seen by comparing the last
 /// operation before it with the first one after it.
-pub(crate) fn on_moved_conversations<'a>(groups: &[&Traffic<'a>], (from, to): (Nanos, Nanos)) -> Vec<&'a Attempt> {
+pub(crate) fn on_moved_conversations<'a>(groups: &[&Traffic<'a>], (from, to): (Nanos, Nanos)) -> Vec<Attempt<'a>> {
     type ShardAt<'w> = Option<(Nanos, &'w str)>;
     let mut shards: BTreeMap<&str, (ShardAt<'_>, ShardAt<'_>)> = BTreeMap::new();
     let requests = groups.iter().flat_map(|group| group.requests.iter().copied());
     for op in requests.clone() {
         let Some(log) = op.subject.log() else { continue };
         let (before, after) = shards.entry(log).or_default();
-        let (at, shard_at) = (op.intended, Some((op.intended, op.shard.as_str())));
+        let (at, shard_at) = (op.intended, Some((op.intended, op.labels.shard.as_str())));
         if at < from && before.is_none_or(|(known, _)| known <= at) {
             *before = shard_at;
         }
@@ -98,7 +98,7 @@ struct Success {
 }
 
 /// Returns the successes in time order, bounded by the first scheduled operation and the end of the load.
-fn successes(ops: &[&Attempt], load_end: Nanos) -> Vec<Success> {
+fn successes(ops: &[Attempt<'_>], load_end: Nanos) -> Vec<Success> {
     let edge = |at| Success {
         at,
         latency: Duration::ZERO,
@@ -125,7 +125,7 @@ fn successes(ops: &[&Attempt], load_end: Nanos) -> Vec<Success> {
 }
 
 /// Returns the median interval between operations, which must be sorted by `intended`.
-fn spacing(ops: &[&Attempt]) -> Duration {
+fn spacing(ops: &[Attempt<'_>]) -> Duration {
     let mut distances: Vec<Duration> = ops
         .windows(2)
         .map(|pair| pair[1].intended.since(pair[0].intended))

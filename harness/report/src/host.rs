@@ -182,7 +182,9 @@ impl Overload {
             let faults = faults.filter(|it| [RUN, EVERY_FAULT, &it.id].contains(&expr.fault()));
             let windows = faults.filter_map(|it| Some(it.effective?..it.heal_requested?));
             let sampler = Sampler::new(history, system);
-            let mut samples = sampler.samples(class, ALL_CLIENTS, Nanos(0)..history.load_end()).peekable();
+            let mut samples = sampler
+                .samples(class, ALL_CLIENTS, Nanos(0)..history.load_end())
+                .peekable();
             if samples.peek().is_none() {
                 continue;
             }

@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::{base::Nanos, history::{Item, Name}};
+use firedrill_core::{
+    base::Nanos,
+    history::{Item, Name},
+};
 
 /// Losses that were scheduled further apart than this belong to different periods.
 const PERIOD_GAP: Duration = Duration::from_secs(1);

@@ -170,14 +170,10 @@ struct SystemIndex<'a> {
 
 impl<'a> SystemIndex<'a> {
     fn of(history: &History, system: &'a SystemView) -> Self {
-        let mut requests: BTreeMap<&str, Vec<&Attempt>> = BTreeMap::new();
-        for op in system
-            .attempts
-            .iter()
-            .filter(|op| op.last && op.outcome != Outcome::Shed)
-        {
+        let mut requests: BTreeMap<&str, Vec<Attempt<'_>>> = BTreeMap::new();
+        for op in system.attempts().filter(|op| op.last && op.outcome != Outcome::Shed) {
             if matches!(op.class, Class::Send | Class::Put | Class::Request) {
-                requests.entry(&op.shard).or_default().push(op);
+                requests.entry(&op.labels.shard).or_default().push(op);
             }
         }
         let index = |(shard, requests)| (shard, Traffic::new(requests, history.load_end()));
@@ -350,8 +346,8 @@ fn phase_windows(phases: &[MigrationPhase], names: &[&str], ended: Nanos, extens
 }
 
 /// Returns the operations scheduled within the windows, each once even if windows overlap.
-fn scheduled_in<'a>(requests: &[&Traffic<'a>], phase_windows: &[(Nanos, Nanos)]) -> Vec<&'a Attempt> {
-    let (mut windows, mut covered, mut found) = (phase_windows.to_vec(), Nanos(0), Vec::new());
+fn scheduled_in<'a>(requests: &[&Traffic<'a>], phase_windows: &[(Nanos, Nanos)]) -> Vec<Attempt<'a>> {
+    let (mut windows, mut covered, mut found) = (phase_windows.to_vec(), Nanos(0), Vec::<Attempt<'a>>::new());
     windows.sort_unstable();
     for (from, to) in windows {
         found.extend(requests.iter().flat_map(|it| it.between((from.max(covered), to))));
@@ -374,7 +370,7 @@ fn latencies(requests: &[&Traffic<'_>], phase_windows: &[(Nanos, Nanos)]) -> Vec
 /// failed probes: they do not retry as users do, and the gap already accounts for them.
 fn p99(requests: &[&Traffic<'_>], phase_windows: &[(Nanos, Nanos)]) -> Measurement {
     let mut times = latencies(requests, phase_windows);
-    let counts = |op: &&Attempt| !op.probe || op.outcome != Outcome::Failed;
+    let counts = |op: &Attempt<'_>| !op.probe || op.outcome != Outcome::Failed;
     times.resize(
         scheduled_in(requests, phase_windows).into_iter().filter(counts).count(),
         f64::INFINITY,

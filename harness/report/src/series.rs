@@ -12,7 +12,10 @@ use firedrill_core::{
 };
 use firedrill_recovery::{Quantiles, sessions_series};
 
-use crate::{hlog::{self, Latencies}, losses::{Losses, Lost}};
+use crate::{
+    hlog::{self, Latencies},
+    losses::{Losses, Lost},
+};
 
 /// Maximum number of buckets. This bounds the chart's resolution and the file size.
 const BUCKETS_MAX: u64 = 600;
@@ -102,7 +105,9 @@ impl OverTime {
         let latency_log = hlog::write(&mut next_second).map_err(|error| error.to_string());
         // After an error in the log, the series still need the rest.
         while next_second(&mut Latencies::default()).is_some() {}
-        let series = systems.into_iter().map(|(it, ..)| (it.system.name.clone(), it.finish()));
+        let series = systems
+            .into_iter()
+            .map(|(it, ..)| (it.system.name.clone(), it.finish()));
         Self {
             series: series.collect(),
             latency_log,
@@ -174,7 +179,11 @@ impl<'a> SeriesBuilder<'a> {
         let is_lost = it.delivered.is_none() && it.is_due() && self.index.status(*it).is_missing();
         self.lost_deliveries.extend(is_lost.then(|| Lost::of(it.item)));
         self.record(Class::Deliver, it.item.intended, outcome_of(it), is_lost);
-        if let Some(acked) = it.item.acked.filter(|acked| it.delivered.is_none_or(|shown| shown > *acked)) {
+        if let Some(acked) = it
+            .item
+            .acked
+            .filter(|acked| it.delivered.is_none_or(|shown| shown > *acked))
+        {
             let (from, to) = (self.bucket(acked), it.delivered.map(|shown| self.bucket(shown)));
             self.pending[from] += 1;
             if let Some(to) = to {

@@ -1,11 +1,15 @@
 //! Results for each node of an external system, from the load's attempts and from health checks.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+    time::Duration,
+};
 
 use serde::Serialize;
 
 use super::{FaultWindow, History, Phase, SystemView};
-use crate::base::{Nanos, sort_nearly_sorted};
+use crate::base::{Nanos, Reorder};
 
 /// Fewer failures than this do not show that a node is broken.
 const FAILURES_MIN: usize = 3;
@@ -65,19 +69,20 @@ pub struct NodeResult<'a> {
     pub still_down_at: Option<String>,
 }
 
+/// Ordered by send time, with attempts before health checks.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Request<'a> {
     sent: Nanos,
-    done: Nanos,
-    error: Option<&'a str>,
     health_check: bool,
+    done: Nanos,
+    node: &'a str,
+    error: Option<&'a str>,
 }
 
 impl RequestCounts {
-    fn of<'a>(requests: impl IntoIterator<Item = &'a Request<'a>>) -> Self {
-        requests.into_iter().fold(Self::default(), |counts, request| Self {
-            sent: counts.sent + 1,
-            errors: counts.errors + usize::from(request.error.is_some()),
-        })
+    fn add(&mut self, request: &Request<'_>) {
+        self.sent += 1;
+        self.errors += usize::from(request.error.is_some());
     }
 
     const fn any_ok(self) -> bool {
@@ -108,24 +113,90 @@ fn time_down(requests: &[Request<'_>]) -> Duration {
         .sum()
 }
 
-/// Returns the first fault before which the node's last requests failed, although no fault had been active for `stable_for`.
-fn still_down_at(history: &History, system: &SystemView, requests: &[Request<'_>]) -> Option<String> {
-    let faults = || history.faults_of(&system.name).filter(|it| it.effective.is_some());
-    let found = faults().find_map(|fault| {
-        let start = fault.requested?;
-        let earlier = faults().filter(|other| other.requested.is_some_and(|at| at < start));
-        let heals: Vec<Nanos> = earlier.map(FaultWindow::ended).collect::<Option<_>>()?;
-        let heal = heals
-            .into_iter()
-            .max()
-            .filter(|at| at.plus(history.stable_for()) <= start)?;
+/// The time before a fault in which no other was active. It lasts at least `stable_for`.
+struct Calm<'a> {
+    during: Range<Nanos>,
+    fault: &'a str,
+    /// The fault's position in the history.
+    position: usize,
+}
+
+impl<'a> Calm<'a> {
+    /// Returns them all, in time order.
+    fn all(history: &'a History, system: &'a SystemView) -> Vec<Self> {
+        let faults = history.faults_of(&system.name).filter(|it| it.effective.is_some());
+        let faults = faults
+            .enumerate()
+            .filter_map(|(position, it)| Some((it.requested?, position, it)));
+        let mut faults: Vec<_> = faults.collect();
+        faults.sort_by_key(|it| it.0);
+        let (mut calms, mut last_heal) = (Vec::new(), None);
+        for together in faults.chunk_by(|a, b| a.0 == b.0) {
+            let (start, position, fault) = together[0];
+            let heal = last_heal.filter(|at: &Nanos| at.plus(history.stable_for()) <= start);
+            calms.extend(heal.map(|heal| Self {
+                during: heal..start,
+                fault: &fault.id,
+                position,
+            }));
+            let heals: Option<Vec<Nanos>> = together.iter().map(|it| it.2.ended()).collect();
+            let Some(heals) = heals else { break };
+            last_heal = heals.into_iter().max().max(last_heal);
+        }
+        calms
+    }
+}
+
+/// What the results need to know about one node's requests.
+#[derive(Default)]
+struct Node<'a> {
+    attempts: RequestCounts,
+    health_checks: RequestCounts,
+    baseline: RequestCounts,
+    /// The requests of the final window.
+    last: VecDeque<Request<'a>>,
+    last_error: Option<&'a str>,
+    /// The consecutive failures at the end of each [`Calm`], by its index.
+    failures_before: BTreeMap<usize, usize>,
+}
+
+impl<'a> Node<'a> {
+    /// Takes the next request in the order of sending.
+    fn add(&mut self, request: Request<'a>, windows: Option<&Windows>, calms: &[Calm<'_>]) {
+        match request.health_check {
+            true => self.health_checks.add(&request),
+            false => self.attempts.add(&request),
+        }
+        self.last_error = request.error.or(self.last_error);
+        let index = calms.partition_point(|it| it.during.end <= request.sent);
         // Requests in flight when the fault begins may fail because of it.
-        let sent_before = |at| requests.partition_point(|it| it.sent < at);
-        let before = requests[sent_before(heal)..sent_before(start)].iter().rev();
-        let before = before.filter(|it| it.done < start);
-        (before.take_while(|it| it.error.is_some()).count() >= FAILURES_MIN).then_some(fault)
-    });
-    found.map(|fault| fault.id.clone())
+        let is_within = |it: &Calm<'_>| it.during.start <= request.sent && request.done < it.during.end;
+        if calms.get(index).is_some_and(is_within) {
+            let failures = self.failures_before.entry(index).or_default();
+            *failures = request.error.map_or(0, |_| *failures + 1);
+        }
+        let Some(windows) = windows else { return };
+        // Failures before a node's first success are its start-up, not its normal error rate.
+        let has_started = self.baseline.sent > 0 || request.error.is_none();
+        if has_started && (windows.steady..windows.first_fault).contains(&request.sent) {
+            self.baseline.add(&request);
+        }
+        if request.sent >= windows.last_heal {
+            self.last.push_back(request);
+            // At a low rate the window reaches further back.
+            if self.last.len() > FAILURES_MIN && self.last[0].sent < windows.last_from {
+                self.last.pop_front();
+            }
+        }
+    }
+
+    /// Returns the first fault before which the node's last requests failed, although no fault had been active for
+    /// `stable_for`.
+    fn still_down_at(&self, calms: &[Calm<'_>]) -> Option<String> {
+        let down = self.failures_before.iter().filter(|it| *it.1 >= FAILURES_MIN);
+        let first = down.map(|(index, _)| &calms[*index]).min_by_key(|it| it.position);
+        first.map(|it| it.fault.to_owned())
+    }
 }
 
 /// The instants that bound the baseline and the final window.
@@ -133,7 +204,8 @@ struct Windows {
     steady: Nanos,
     first_fault: Nanos,
     last_heal: Nanos,
-    load_end: Nanos,
+    /// The start of the last `stable_for` of the load.
+    last_from: Nanos,
 }
 
 impl Windows {
@@ -152,22 +224,8 @@ impl Windows {
             steady,
             first_fault: faults().filter_map(|fault| fault.requested).min().unwrap_or(disturb),
             last_heal,
-            load_end,
+            last_from: load_end.minus(history.stable_for()),
         })
-    }
-
-    /// Returns the counts of the baseline, and the requests of the final window. `requests` is sorted by send time.
-    fn select<'a>(&self, history: &History, requests: &'a [Request<'a>]) -> (RequestCounts, &'a [Request<'a>]) {
-        let baseline = requests
-            .iter()
-            .filter(|it| (self.steady..self.first_fault).contains(&it.sent));
-        // Failures before a node's first success are its start-up, not its normal error rate.
-        let baseline = baseline.skip_while(|it| it.error.is_some());
-        let healed = &requests[requests.partition_point(|it| it.sent < self.last_heal)..];
-        let from = healed.partition_point(|it| it.sent.plus(history.stable_for()) < self.load_end);
-        // At a low rate the window reaches further back.
-        let from = from.min(healed.len().saturating_sub(FAILURES_MIN));
-        (RequestCounts::of(baseline), &healed[from..])
     }
 }
 
@@ -177,14 +235,14 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     let windows = Windows::of(history, system);
     let mut results = Vec::new();
     let mut served_before = Vec::new();
-    for (node, mut requests) in requests_by_node(system) {
-        sort_nearly_sorted(&mut requests, |it| it.sent);
-        let selected = windows.as_ref().map(|windows| windows.select(history, &requests));
-        let (baseline, last) = selected.unwrap_or_default();
-        let at_end = RequestCounts::of(last);
+    let calms = Calm::all(history, system);
+    for (node, mut requests) in requests_by_node(system, windows.as_ref(), &calms) {
+        let (baseline, mut at_end) = (requests.baseline, RequestCounts::default());
+        let last = requests.last.make_contiguous();
+        last.iter().for_each(|it| at_end.add(it));
         let down = baseline.error_rate() <= CLEAN_RATE_MAX && time_down(last) > history.stable_for().mul_f64(TOLERANCE);
         let state = match (baseline.any_ok(), at_end.worse_than(baseline) || down) {
-            _ if selected.is_none() => NodeState::NotChecked,
+            _ if windows.is_none() => NodeState::NotChecked,
             (_, false) if at_end.any_ok() => NodeState::Serving,
             (false, _) => NodeState::NotServing,
             (true, true) => NodeState::Broken,
@@ -197,11 +255,11 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             system: &system.name,
             node,
             state,
-            attempts: RequestCounts::of(requests.iter().filter(|it| !it.health_check)),
-            health_checks: RequestCounts::of(requests.iter().filter(|it| it.health_check)),
+            attempts: requests.attempts,
+            health_checks: requests.health_checks,
             at_end,
-            last_error: requests.iter().rev().find_map(|it| it.error),
-            still_down_at: still_down_at(history, system, &requests).filter(|_| baseline.any_ok()),
+            last_error: requests.last_error,
+            still_down_at: requests.still_down_at(&calms).filter(|_| baseline.any_ok()),
         });
     }
     if let [primary] = served_before[..] {
@@ -241,20 +299,44 @@ impl History {
     }
 }
 
-fn requests_by_node(system: &SystemView) -> BTreeMap<&str, Vec<Request<'_>>> {
-    let attempts = system.attempts.iter();
-    let attempts = attempts.filter_map(|it| Some((it.node.as_deref()?, it.sent, it.done, it.error.as_deref(), false)));
-    let checks = system.health_checks.iter();
-    let checks = checks.map(|it| (it.node.as_str(), it.sent, it.done, it.error.as_deref(), true));
-    let mut nodes: BTreeMap<&str, Vec<Request<'_>>> = BTreeMap::new();
-    for (node, sent, done, error, health_check) in attempts.chain(checks) {
-        nodes.entry(node).or_default().push(Request {
-            sent,
-            done,
-            error,
-            health_check,
+fn requests_by_node<'a>(
+    system: &'a SystemView,
+    windows: Option<&Windows>,
+    calms: &[Calm<'_>],
+) -> BTreeMap<&'a str, Node<'a>> {
+    let mut nodes: BTreeMap<&str, Node<'_>> = BTreeMap::new();
+    let mut add = |it: Request<'a>| nodes.entry(it.node).or_default().add(it, windows, calms);
+    let checks = system.health_checks.iter().map(|it| Request {
+        sent: it.sent,
+        health_check: true,
+        done: it.done,
+        node: &it.node,
+        error: it.error.as_deref(),
+    });
+    let mut checks: Vec<_> = checks.collect();
+    checks.sort_unstable_by(|a, b| b.cmp(a));
+    let mut requests = Reorder::default();
+    let has_nodes = system.attempt_counts().any(|(labels, _)| labels.node.is_some());
+    for attempt in system.attempts().take_while(|_| has_nodes) {
+        let Some(node) = attempt.labels.node.as_deref() else {
+            continue;
+        };
+        requests.push(Request {
+            sent: attempt.sent,
+            health_check: false,
+            done: attempt.done,
+            node,
+            error: attempt.labels.error.as_deref(),
         });
+        // No attempt is sent before its operation is scheduled.
+        let now = attempt.intended.min(attempt.sent);
+        while let Some(check) = checks.pop_if(|it| it.sent < now) {
+            requests.push(check);
+        }
+        requests.release(|it| it.sent < now, &mut add);
     }
+    checks.into_iter().for_each(|it| requests.push(it));
+    requests.finish(add);
     if !nodes.is_empty() {
         for process in &system.processes {
             nodes.entry(&process.node).or_default();

@@ -107,7 +107,10 @@ impl SystemTimeline {
             let mut operations = busy.flat_map(|(index, _)| system.operations_in(start(index)..start(index + 1)));
             class == Class::Deliver || operations.any(|it| it.class == class)
         };
-        let classes = series.classes.iter().filter(|(class, buckets)| during_load(**class, buckets));
+        let classes = series
+            .classes
+            .iter()
+            .filter(|(class, buckets)| during_load(**class, buckets));
         let classes = classes.map(|(class, buckets)| ClassSeries::of(history, *class, buckets));
         let outages = lanes::outages(analysis, system);
         let recovery = lanes::recovery(analysis, system);
