@@ -313,6 +313,7 @@ family!(
         "migration",
         "process",
         "harness",
+        "violation",
     ]
 );
 family!(CustomSubject, "subject", "kind", &["item", "nothing", "device"]);

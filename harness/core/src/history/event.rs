@@ -100,6 +100,8 @@ pub enum Event {
     Harness(HarnessEvent),
     /// The host's load was sampled.
     Host(HostSample),
+    /// A check was found violated during the run. It is for watchers: the analysis takes no verdict from it.
+    Violation(Violation),
     /// An event that an extension defines.
     #[serde(skip)]
     Custom(Custom<dyn CustomEvent>),
@@ -123,6 +125,7 @@ impl Event {
             Self::Process(e) => e.at,
             Self::Harness(e) => e.at,
             Self::Host(e) => e.at,
+            Self::Violation(e) => e.at,
             Self::Custom(e) => e.at(),
         }
     }
@@ -734,6 +737,19 @@ pub enum ProcessChange {
     },
 }
 
+/// The first violation of one check in one system.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Violation {
+    /// When it happened. It is found and recorded somewhat later.
+    pub at: Nanos,
+    /// The system.
+    pub system: String,
+    /// The name of the check.
+    pub check: String,
+    /// The counterexample.
+    pub text: String,
+}
+
 /// An event about the harness itself.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HarnessEvent {
@@ -782,6 +798,8 @@ pub enum HarnessKind {
     HookFailed,
     /// Healing or cleanup failed and left changes on the host.
     Dirty,
+    /// The steps and the load were cut short at a violation, as `--fail-fast` asks.
+    FailedFast,
     /// The run was interrupted.
     Interrupted,
     /// The harness had an internal failure.

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 
 use super::{
     event::{Event, HarnessEvent, HarnessKind, Header},
-    reader::{HistoryError, RecordedHistory, read_each},
+    reader::{HistoryError, RecordedHistory},
     writer::Writer,
 };
 use crate::base::lock;
@@ -190,7 +190,7 @@ impl Recorder {
         if length.is_multiple_of(BATCH) {
             self.shared.wake_writer.notify_one();
         }
-        // A notification costs more than the rest of this function, and most runs have no subscriber.
+        // A notification costs more than the rest of this function, and most subscribers poll.
         if self.shared.length_watch.receiver_count() > 0 {
             self.shared.length_watch.send_replace(());
         }
@@ -204,7 +204,7 @@ impl Recorder {
         self.shared.lock().may_release = true;
     }
 
-    /// Returns the phase, fault, migration and harness events, starting at index `from` among those.
+    /// Returns the phase, fault, migration, harness and violation events, starting at index `from` among those.
     #[must_use]
     pub fn timeline(&self, from: usize) -> Vec<Arc<Event>> {
         self.shared.lock().timeline.get(from..).unwrap_or_default().to_vec()
@@ -214,7 +214,7 @@ impl Recorder {
     #[must_use]
     pub fn follow_timeline(&self) -> Subscription {
         Subscription {
-            changes: self.shared.timeline_watch.subscribe(),
+            changes: None,
             next: Arc::default(),
             is_timeline: true,
             recorder: self.clone(),
@@ -246,7 +246,7 @@ impl Recorder {
         let next = Arc::new(AtomicUsize::new(from.max(state.released)));
         state.cursors.push(Arc::downgrade(&next));
         Subscription {
-            changes: self.shared.length_watch.subscribe(),
+            changes: None,
             next,
             is_timeline: false,
             recorder: self.clone(),
@@ -266,7 +266,7 @@ impl Recorder {
     /// Stops recording. On success, the file is complete and durable.
     ///
     /// # Errors
-    /// Fails if the file could not be written. The events remain available through [`Recorder::recorded`].
+    /// Fails if the file could not be written. Subscriptions still receive the unwritten events.
     pub fn finish(&self) -> Result<(), HistoryError> {
         let thread = {
             let mut state = self.shared.lock();
@@ -291,36 +291,11 @@ impl Recorder {
         }
     }
 
-    /// Passes everything recorded so far to `each`, in order. Released events are read from the file. If some are
-    /// missing there, a [`HarnessKind::Failure`] takes their place.
-    pub fn replay(&self, each: &mut dyn FnMut(Event)) {
-        let mut retained = self.subscribe(0);
-        let mut missing = retained.next.load(Ordering::Relaxed);
-        if let Some(path) = self.shared.path.as_ref().filter(|_| missing > 0) {
-            let read = read_each(path, &mut |event| {
-                if missing > 0 {
-                    missing -= 1;
-                    each(event);
-                }
-            });
-            let problem = match read {
-                Err(error) => Some(error.to_string()),
-                Ok(_) => (missing > 0).then(|| format!("{} lacks {missing} events", path.display())),
-            };
-            if let Some(problem) = problem {
-                let (at, kind) = (Default::default(), HarnessKind::Failure);
-                let text = format!("the history could not be read back: {problem}");
-                each(Event::Harness(HarnessEvent { at, kind, text }));
-            }
-        }
-        retained.drain(|event| each(event.clone()));
-    }
-
-    /// Returns a copy of everything recorded so far. The header is empty before [`Recorder::begin`].
+    /// Returns a copy of the events that were not released. The header is empty before [`Recorder::begin`].
     #[must_use]
     pub fn recorded(&self) -> RecordedHistory {
         let mut events = Vec::new();
-        self.replay(&mut |event| events.push(event));
+        self.subscribe(0).drain(|event| events.push(event.clone()));
         RecordedHistory {
             header: self.shared.header.get().cloned().unwrap_or_default(),
             events,
@@ -342,7 +317,8 @@ impl std::fmt::Debug for Recorder {
 #[derive(Debug)]
 pub struct Subscription {
     recorder: Recorder,
-    changes: watch::Receiver<()>,
+    /// Set by the first wait, so that a cursor that is only drained causes no notifications.
+    changes: Option<watch::Receiver<()>>,
     next: Arc<AtomicUsize>,
     is_timeline: bool,
 }
@@ -351,15 +327,22 @@ impl Subscription {
     /// Waits for new events and returns up to 1024 of them, or `None` once the history has ended.
     pub async fn next(&mut self) -> Option<Vec<Arc<Event>>> {
         loop {
-            self.changes.mark_unchanged();
+            self.changes().mark_unchanged();
             let (events, closed) = self.take();
             if !events.is_empty() {
                 return Some(events);
             }
-            if closed || self.changes.changed().await.is_err() {
+            if closed || self.changes().changed().await.is_err() {
                 return None;
             }
         }
+    }
+
+    fn changes(&mut self) -> &mut watch::Receiver<()> {
+        self.changes.get_or_insert_with(|| match self.is_timeline {
+            true => self.recorder.shared.timeline_watch.subscribe(),
+            false => self.recorder.shared.length_watch.subscribe(),
+        })
     }
 
     /// Passes the events that were recorded before this call to `each`, and possibly some later ones.
@@ -398,7 +381,7 @@ impl State {
         let event = Arc::new(event);
         if matches!(
             *event,
-            Event::Phase(_) | Event::Fault(_) | Event::Migration(_) | Event::Harness(_)
+            Event::Phase(_) | Event::Fault(_) | Event::Migration(_) | Event::Harness(_) | Event::Violation(_)
         ) {
             self.timeline.push(Arc::clone(&event));
         }
