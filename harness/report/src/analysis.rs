@@ -2,28 +2,26 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
     path::Path,
-    sync::{
-        OnceLock,
-        atomic::{AtomicUsize, Ordering},
-    },
 };
 
 use firedrill_check as check;
-use firedrill_check::{DataLoss, Finding, Verdict};
+use firedrill_check::{Checks, DataLoss, Finding, Verdict, Violated};
 use firedrill_core::{
-    base::{Exit, spill},
-    history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryError, SystemView, read_indexed},
+    base::{Exit, Nanos},
+    history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryBuilder, HistoryError, Reader, SystemView},
 };
 use firedrill_recovery as recovery;
 use firedrill_recovery::{Row, SystemRecovery};
 
 use crate::{
     budget::{BudgetResult, BudgetVerdict, evaluate_budgets},
+    failed_fast::{self, has_failed_fast},
     host::{Overload, excuse_lag},
     load::{LoadSummary, load_summary},
     repeated::{FaultDistribution, repeated},
-    series::{Series, series},
+    series::{OverTime, Series},
     validity::{
         driver_failure, excessive_lag, setup_problems, timed_out, timing_problems, unexplained_outage,
         why_metrics_invalid,
@@ -66,23 +64,19 @@ pub struct RunAnalysis {
     host_warnings: Vec<String>,
     /// All exit codes that apply, in order of precedence.
     pub exits: Vec<Exit>,
-    // Several reports need these, and each takes a pass over the history.
-    series: OnceLock<BTreeMap<String, Series>>,
-    data_loss: OnceLock<DataLoss>,
+    /// The time series and the latency log.
+    pub(crate) over_time: OverTime,
+    data_loss: DataLoss,
 }
 
 impl RunAnalysis {
     /// Returns the time series of one of the history's systems.
     pub(crate) fn series(&self, system: &SystemView) -> &Series {
-        let of_system = |(name, system): (&String, _)| (name.clone(), series(&self.history, system));
-        let all = self
-            .series
-            .get_or_init(|| self.history.systems.iter().map(of_system).collect());
-        &all[&system.name]
+        &self.over_time.series[&system.name]
     }
 
-    pub(crate) fn data_loss(&self) -> DataLoss {
-        *self.data_loss.get_or_init(|| DataLoss::count(&self.history))
+    pub(crate) const fn data_loss(&self) -> DataLoss {
+        self.data_loss
     }
 
     /// Returns the limits of the run that a reader should know, whatever the verdict.
@@ -140,8 +134,13 @@ impl RunAnalysis {
         let option = |name, value: &Option<String>| value.as_ref().map(|it| format!(" --{name} {}", quote(it)));
         let profile = option("profile", &plan.profile).unwrap_or_default();
         let system = option("system", &plan.on_system).unwrap_or_default();
+        let fail_fast = if has_failed_fast(&self.history) {
+            " --fail-fast"
+        } else {
+            ""
+        };
         format!(
-            "firedrill run {scenario}{profile}{system} --seed {} --backend {}",
+            "firedrill run {scenario}{profile}{system} --seed {} --backend {}{fail_fast}",
             plan.seed, plan.backend
         )
     }
@@ -152,26 +151,90 @@ impl RunAnalysis {
 /// # Errors
 /// Fails if the history cannot be read.
 pub fn analyze(dir: &Path) -> Result<RunAnalysis, HistoryError> {
-    let (history, torn) = read_indexed(&dir.join(FILE_NAME))?;
-    Ok(analyze_history(history, torn.as_deref()))
+    let reader = Reader::open(&dir.join(FILE_NAME))?;
+    let mut analyzer = Analyzer::new(reader.header().clone());
+    let ControlFlow::Continue(torn) = reader.try_for_each(&mut |event| {
+        analyzer.observe(event);
+        ControlFlow::<std::convert::Infallible>::Continue(())
+    })?;
+    Ok(analyzer.finish(torn.as_deref()))
 }
 
-/// Analyzes an in-memory history. `torn` describes where its file was truncated, if it was.
+/// Analyzes events in any order. `torn` describes where their file was truncated, if it was.
 #[must_use]
-pub fn analyze_events(header: Header, events: Vec<Event>, torn: Option<&str>) -> RunAnalysis {
-    analyze_history(History::new(header, events), torn)
+pub fn analyze_events(header: Header, mut events: Vec<Event>, torn: Option<&str>) -> RunAnalysis {
+    events.sort_by_key(Event::at);
+    let mut analyzer = Analyzer::new(header);
+    events.iter().for_each(|event| analyzer.observe(event));
+    analyzer.finish(torn)
 }
 
-/// Like [`analyze_events`], for a history that is already indexed.
-#[must_use]
-pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis {
-    let wanted = &history.plan().expect.checks;
-    let checkers: Vec<_> = check::all()
-        .iter()
-        .copied()
-        .filter(|checker| wanted.includes(checker.name()) || checker.policy().mandatory)
-        .collect();
-    let (mut findings, mut recovery) = evaluate(&history, &checkers);
+/// The analysis of a run, fed with its events in the order recorded: while it runs, or from its history file.
+pub struct Analyzer {
+    builder: HistoryBuilder,
+    checks: Checks,
+}
+
+impl Analyzer {
+    /// Starts the analysis, with the checks that the plan lists and the mandatory ones.
+    #[must_use]
+    pub fn new(header: Header) -> Self {
+        let wanted = &header.plan.expect.checks;
+        let checkers = check::all().iter().copied();
+        let checkers = checkers.filter(|it| wanted.includes(it.name()) || it.policy().mandatory);
+        Self {
+            checks: Checks::new(checkers.collect()),
+            builder: HistoryBuilder::new(header),
+        }
+    }
+
+    /// Adds the next event. Checkers see most events half a second later, in the events' own time.
+    pub fn observe(&mut self, event: &Event) {
+        self.builder.add(event, &mut |history, system, input| {
+            self.checks.observe(history, system, input)
+        });
+    }
+
+    /// Lets time pass without an event. Everything that was recorded before `now` must have been observed.
+    pub fn advance(&mut self, now: Nanos) {
+        self.builder.advance(now, &mut |history, system, input| {
+            self.checks.observe(history, system, input)
+        });
+    }
+
+    /// Returns the violations since the last call, see [`Checks::take_violations`].
+    pub fn take_violations(&mut self) -> Vec<Violated> {
+        self.checks.take_violations()
+    }
+
+    /// Returns the history so far and its rows over all clients, as the final analysis would compute them if the load had
+    /// ended at `until`, or else now. This takes one scan of the operations.
+    pub fn recovery_so_far(&mut self, until: Option<Nanos>) -> (&History, Vec<Row>) {
+        let history = self.builder.so_far(until);
+        (history, recovery::rows_for_all_clients(history))
+    }
+
+    /// Completes the checks and metrics, and decides the verdict. `torn` describes where the history's file was
+    /// truncated, if it was.
+    #[must_use]
+    pub fn finish(self, torn: Option<&str>) -> RunAnalysis {
+        let Self { builder, mut checks } = self;
+        let history = builder.finish(&mut |history, system, input| checks.observe(history, system, input));
+        decide(history, checks, torn)
+    }
+}
+
+fn decide(mut history: History, checks: Checks, torn: Option<&str>) -> RunAnalysis {
+    let policies: Vec<_> = checks.checkers().iter().map(|it| it.policy()).collect();
+    let ((mut findings, over_time, load), mut recovery) = std::thread::scope(|scope| {
+        let rest = scope.spawn(|| (checks.finish(&history), OverTime::of(&history), load_summary(&history)));
+        let recover = |system: &SystemView| (system.name.clone(), recovery::analyze_recovery(&history, system));
+        let recovery: BTreeMap<_, _> = history.systems.values().map(recover).collect();
+        (
+            rest.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            recovery,
+        )
+    });
     let driver_failed = driver_failure(&history).is_some();
     if driver_failed {
         // Its delays and errors cannot be told from the system's, and its earlier answers cannot be trusted.
@@ -183,7 +246,6 @@ pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis 
     let overload = Overload::of(&history);
     let severe = overload.as_ref().filter(|it| it.is_severe());
     let too_slow = timed_out(&history).or(severe.map(|_| "the host was overloaded".to_owned()));
-    let policies = checkers.iter().map(|it| it.policy());
     for (finding, policy) in findings
         .iter_mut()
         .zip(policies)
@@ -200,7 +262,6 @@ pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis 
             finding.reason = Some(format!("{counterexample}; but {problem}"));
         }
     }
-    let load = load_summary(&history);
     let mut budgets = evaluate_budgets(&history, &recovery);
     if let Some(why) = why_metrics_invalid(&history, &load) {
         for budget in budgets.iter_mut().filter(|it| it.verdict == BudgetVerdict::Fail) {
@@ -215,8 +276,13 @@ pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis 
         (budget.verdict, budget.actual) = (BudgetVerdict::Unknown, recovery::Measurement::None);
         DRIVER_FAILED.clone_into(&mut budget.why);
     }
+    if has_failed_fast(&history) {
+        failed_fast::discard_unfinished(&mut findings, &mut recovery, &mut budgets);
+    }
     let repeated = repeated(&history, recovery.values().flat_map(|it| &it.rows));
     let mut analysis = RunAnalysis {
+        data_loss: DataLoss::count(&history),
+        over_time,
         history,
         torn: torn.map(str::to_owned),
         findings,
@@ -229,36 +295,9 @@ pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis 
         blames_host: false,
         host_warnings: Vec::new(),
         exits: Vec::new(),
-        series: OnceLock::new(),
-        data_loss: OnceLock::new(),
     };
     conclude(&mut analysis, overload.map(|it| it.cause), torn);
     analysis
-}
-
-/// Runs the checkers beside the recovery analysis, whose thread then takes its share of the remaining ones.
-fn evaluate(history: &History, checkers: &[&dyn check::Checker]) -> (Vec<Finding>, BTreeMap<String, SystemRecovery>) {
-    let (next, results) = (AtomicUsize::new(0), vec![OnceLock::new(); checkers.len()]);
-    let spills = spill::is_active();
-    let run_checkers = || {
-        spill::set_active(spills);
-        let indexes = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        for index in indexes.take_while(|index| *index < checkers.len()) {
-            results[index].get_or_init(|| check::evaluate(history, &checkers[index..=index]));
-        }
-    };
-    let recovery = std::thread::scope(|scope| {
-        let helper = scope.spawn(run_checkers);
-        let recover = |system: &SystemView| (system.name.clone(), recovery::analyze_recovery(history, system));
-        let recovery = history.systems.values().map(recover).collect();
-        run_checkers();
-        helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        recovery
-    });
-    let findings = results
-        .into_iter()
-        .flat_map(|it| it.into_inner().expect("every checker has run"));
-    (findings.collect(), recovery)
 }
 
 /// Returns the checkers that the scenario lists, or that the recording program had, and that this program lacks.
@@ -270,6 +309,15 @@ fn missing_checkers(history: &History) -> BTreeSet<&str> {
         .map(String::as_str)
         .filter(|name| check::checker_named(name).is_none() && !registered.contains(name))
         .collect()
+}
+
+/// Returns the exit code and the reason for a violated check.
+pub(crate) fn violation(finding: &Finding) -> (Exit, String) {
+    let counterexample = finding.counterexample.as_deref().unwrap_or_default();
+    (
+        Exit::Violation,
+        format!("check {} is violated: {counterexample}", finding.name),
+    )
 }
 
 /// Sets the exit codes and the reasons why the run did not pass, in order of precedence. `overload` describes the
@@ -311,10 +359,7 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
     for finding in &analysis.findings {
         let (name, reason) = (finding.name, finding.reason.as_deref().unwrap_or_default());
         match finding.verdict {
-            Verdict::Fail => {
-                let counterexample = finding.counterexample.as_deref().unwrap_or_default();
-                failures.push((Exit::Violation, format!("check {name} is violated: {counterexample}")));
-            }
+            Verdict::Fail => failures.push(violation(finding)),
             Verdict::Unknown => {
                 failures.push((Exit::Inconclusive, format!("check {name} is inconclusive: {reason}")));
             }
@@ -352,9 +397,13 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
             BudgetVerdict::Pass => {}
         }
     }
+    let is_stopped = has_failed_fast(&analysis.history);
     if driver_failure(&analysis.history).is_some() {
         // The rest are its consequences.
         failures.truncate(causes);
+    } else if is_stopped {
+        failures.truncate(causes);
+        failures.extend(failed_fast::reasons(analysis));
     }
     let is_overloaded = overload.is_some();
     let rest = failures.split_off(independent_of_host.min(failures.len()));
@@ -393,6 +442,7 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
     // Only a hint: the run itself has probably used up the processors.
     if let Some(idle) = analysis.load.idle_processors.filter(|idle| *idle < SATURATED_BELOW)
         && !is_overloaded
+        && !is_stopped
         && matches!(analysis.exit(), Exit::Budget | Exit::Violation | Exit::Inconclusive)
     {
         analysis.blames_host = true;

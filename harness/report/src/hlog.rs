@@ -56,5 +56,5 @@ pub(crate) fn write(mut next_second: impl FnMut(&mut Latencies) -> Option<u64>) 
 
 /// Renders latency.hlog.
 pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-    Ok(analysis.over_time().latency_log.clone().map_err(io::Error::other)?)
+    Ok(analysis.over_time.latency_log.clone().map_err(io::Error::other)?)
 }

@@ -182,6 +182,7 @@ impl HistoryBuilder {
                 }
                 self.history.harness.push(event.clone());
             }
+            Event::Violation(_) => {}
             Event::Phase(event) => self.phases.push(event.clone()),
             Event::Fault(event) => self.faults.push(event.clone()),
             Event::Migration(event) => {

@@ -31,7 +31,7 @@ pub struct ReadLimits {
 impl Default for ReadLimits {
     fn default() -> Self {
         Self {
-            record_bytes: 64 << 20,
+            record_bytes: 1 << 30,
             total_bytes: 1 << 40,
             events: 2_000_000_000,
         }

@@ -187,9 +187,16 @@ impl Script {
     }
 
     fn each_event(&self, push: &mut dyn FnMut(Event)) {
-        self.setup_events().into_iter().for_each(&mut *push);
-        let sends = self.sends();
-        self.commit(&sends, &mut self.attempts(&sends), push);
+        let mut setup = self.setup_events();
+        setup.sort_by_key(Event::at);
+        let (mut setup, sends) = (setup.into_iter().peekable(), self.sends());
+        self.commit(&sends, &mut self.attempts(&sends), &mut |event| {
+            while let Some(earlier) = setup.next_if(|it| it.at() <= event.at()) {
+                push(earlier);
+            }
+            push(event);
+        });
+        setup.for_each(push);
     }
 
     fn active_at(&self, at: Nanos) -> Option<(Effect, Nanos)> {
@@ -364,7 +371,7 @@ impl Script {
                     position,
                     author: send.author,
                     item: Some(send.id),
-                    hash: send.id ^ 0xabcd,
+                    hash: hash(send.id),
                 });
                 stored.insert(attempt.send, position);
                 for device in 0..self.devices {
@@ -387,7 +394,7 @@ impl Script {
                         position,
                         author: send.author,
                         item: Some(send.id),
-                        hash: send.id ^ 0xabcd,
+                        hash: hash(send.id),
                         repeated_on_wire: false,
                     }));
                 }
@@ -405,7 +412,7 @@ impl Script {
                     recipients: vec![send.to],
                     group: false,
                     client_id: send.id,
-                    hash: send.id ^ 0xabcd,
+                    hash: hash(send.id),
                     position: stored.get(&attempt.send).copied().filter(|_| ok),
                     repeated: ok.then_some(repeated),
                 },
@@ -436,6 +443,11 @@ impl Script {
             }));
         }
     }
+}
+
+/// Returns the hash of an item's body. Like a real one, it cannot be compressed.
+pub fn hash(item: u64) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&item.to_le_bytes())
 }
 
 fn unit(rng: &mut impl rand::Rng) -> f64 {

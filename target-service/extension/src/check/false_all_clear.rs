@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, Reorder},
     history::{Class, History, Phase, SessionChange, SystemView},
 };
 
@@ -130,37 +130,39 @@ fn union(mut intervals: Vec<UnhealthyInterval>) -> Vec<UnhealthyInterval> {
     union
 }
 
-/// Returns the intervals in which a running count was out of bounds. `changes` lists the increments with their times,
-/// and `out_of_bounds` tests the count.
-fn sweep(
-    mut changes: Vec<(Nanos, i64)>,
+/// Collects the intervals in which a condition held, up to some time.
+struct Intervals {
+    reason: &'static str,
     until: Nanos,
-    mut out_of_bounds: impl FnMut(i64) -> bool,
-    reason: &str,
-) -> Vec<UnhealthyInterval> {
-    changes.sort_unstable();
-    let (mut count, mut since, mut found) = (0, None, Vec::new());
-    let mut interval = |from: Nanos, to: Nanos| {
-        if from < to {
-            let reason = reason.to_owned();
-            found.push(UnhealthyInterval { from, to, reason });
-        }
-    };
-    for (at, change) in changes.into_iter().take_while(|(at, _)| *at <= until) {
-        count += change;
-        match (out_of_bounds(count), since) {
-            (true, None) => since = Some(at),
-            (false, Some(from)) => {
-                interval(from, at);
-                since = None;
-            }
-            _ => {}
+    since: Option<Nanos>,
+    found: Vec<UnhealthyInterval>,
+}
+
+impl Intervals {
+    const fn new(reason: &'static str, until: Nanos) -> Self {
+        Self {
+            reason,
+            until,
+            since: None,
+            found: Vec::new(),
         }
     }
-    if let Some(from) = since {
-        interval(from, until);
+
+    /// Notes whether the condition holds from `at` on. Times must not decrease.
+    fn set(&mut self, at: Nanos, holds: bool) {
+        let to = at.min(self.until);
+        if holds {
+            self.since.get_or_insert(at);
+        } else if let Some(from) = self.since.take().filter(|from| *from < to) {
+            let reason = self.reason.to_owned();
+            self.found.push(UnhealthyInterval { from, to, reason });
+        }
     }
-    found
+
+    fn finish(mut self) -> Vec<UnhealthyInterval> {
+        self.set(self.until, false);
+        self.found
+    }
 }
 
 /// Returns the intervals in which too many sessions were disconnected, relative to the peak so far.
@@ -177,58 +179,57 @@ fn sessions_missing(system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval>
             changes.push((event.at, if now { 1 } else { -1 }));
         }
     }
-    let mut max_connected = 0_i64;
-    let missing = |count: i64| {
+    changes.sort_unstable();
+    let (mut count, mut max_connected) = (0_u64, 0);
+    let mut intervals = Intervals::new("sessions had not reconnected", until);
+    for (at, change) in changes {
+        count = count.saturating_add_signed(change);
         max_connected = max_connected.max(count);
-        u64::try_from(count).unwrap_or(0) * 1000 < u64::try_from(max_connected).unwrap_or(0) * SESSIONS_PER_MILLE
-    };
-    sweep(changes, until, missing, "sessions had not reconnected")
+        intervals.set(at, count * 1000 < max_connected * SESSIONS_PER_MILLE);
+    }
+    intervals.finish()
 }
 
 /// Returns the intervals in which the backlog of acknowledged messages was above its normal level.
 fn undelivered(history: &History, system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval> {
-    let mut changes = Vec::new();
-    for delivery in system.deliveries() {
+    let mut peak = 0;
+    if let Some((from, to)) = history.phases.window(Phase::Steady, history.ended) {
+        backlog(system, to, |at, count| {
+            peak = peak.max(count * i64::from((from..=to).contains(&at)))
+        });
+    }
+    let normal_backlog = NORMAL_BACKLOG_MIN.max(peak.saturating_mul(2));
+    let mut intervals = Intervals::new("acknowledged messages were not delivered", until);
+    backlog(system, until, |at, count| intervals.set(at, count > normal_backlog));
+    intervals.finish()
+}
+
+/// Passes on each change of the backlog of the messages scheduled up to `until`: its time and the new level.
+fn backlog(system: &SystemView, until: Nanos, mut changed: impl FnMut(Nanos, i64)) {
+    let (mut changes, mut count) = (Reorder::<(Nanos, i64)>::default(), 0);
+    let mut apply = |(at, change)| {
+        count += change;
+        changed(at, count);
+    };
+    for delivery in system.deliveries_in(Nanos(0)..until.plus(Duration::from_nanos(1))) {
         let Some(acked) = delivery.item.acked else { continue };
         changes.push((acked, 1));
         if let Some(shown) = delivery.delivered {
             changes.push((shown.max(acked), -1));
         }
+        changes.release(|it| it.0 < delivery.item.intended, &mut apply);
     }
-    let normal_backlog = match history.phases.window(Phase::Steady, history.ended) {
-        Some((from, to)) => peak(&changes, from, to),
-        None => 0,
-    };
-    let normal_backlog = NORMAL_BACKLOG_MIN.max(normal_backlog.saturating_mul(2));
-    sweep(
-        changes,
-        until,
-        |count| count > normal_backlog,
-        "acknowledged messages were not delivered",
-    )
+    changes.finish(apply);
 }
 
-/// Returns the maximum of a running count between `from` and `to`.
-fn peak(changes: &[(Nanos, i64)], from: Nanos, to: Nanos) -> i64 {
-    let mut changes = changes.to_vec();
-    changes.sort_unstable();
-    let (mut count, mut peak) = (0, 0);
-    for (at, change) in changes {
-        count += change;
-        if at >= from && at <= to {
-            peak = peak.max(count);
-        }
-    }
-    peak
-}
+/// A send: its end, id and shard, whether it was served, and when the attempt that shows that was sent.
+type Ended<'a> = (Nanos, u64, &'a str, bool, Nanos);
 
 /// Returns the intervals in which a shard accepted no message, from the first failed send to the next accepted one.
-fn unserved(system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval> {
+fn unserved<'a>(system: &'a SystemView, until: Nanos) -> Vec<UnhealthyInterval> {
     let mut failing: BTreeMap<&str, Nanos> = BTreeMap::new();
     let mut last_accepted: BTreeMap<&str, Nanos> = BTreeMap::new();
     let mut found = Vec::new();
-    let mut operations: Vec<_> = system.operations.iter().filter(|op| op.class == Class::Send).collect();
-    operations.sort_by_key(|op| (op.done, op.id));
     let interval = |shard: &str, from: Nanos, to: Nanos| UnhealthyInterval {
         from,
         to: to.max(from),
@@ -237,21 +238,27 @@ fn unserved(system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval> {
             if shard.is_empty() { "the service" } else { shard }
         ),
     };
-    for op in operations {
-        let shard = op.shard.as_str();
+    let mut add = |(_, _, shard, is_served, sent): Ended<'a>| {
         let last = last_accepted.entry(shard).or_default();
-        if !op.served() {
+        if !is_served {
             // Ignore a failure that was sent before the last accepted message.
-            if op.sent > *last {
-                failing.entry(shard).or_insert(op.sent);
+            if sent > *last {
+                failing.entry(shard).or_insert(sent);
             }
-            continue;
+            return;
         }
-        *last = op.decided_sent.max(*last);
+        *last = sent.max(*last);
         if let Some(from) = failing.remove(shard) {
-            found.push(interval(shard, from, op.decided_sent));
+            found.push(interval(shard, from, sent));
         }
+    };
+    let mut ended = Reorder::<Ended<'a>>::default();
+    for op in system.operations().filter(|op| op.class == Class::Send) {
+        let sent = if op.served() { op.decided_sent } else { op.sent };
+        ended.push((op.done, op.id, op.shard, op.served(), sent));
+        ended.release(|it| it.0 < op.intended, &mut add);
     }
+    ended.finish(add);
     found.extend(failing.into_iter().map(|(shard, from)| interval(shard, from, until)));
     found
 }

@@ -32,7 +32,7 @@ impl Checker for LostMembershipChange {
         for (log, read) in &reads {
             stored.extend(group_changes(read).map(|it| (*log, it.position, it.actor, it.client_id)));
         }
-        for attempt in system.attempts.iter().filter(|it| it.outcome == Outcome::Ok) {
+        for attempt in system.attempts_with_subject().filter(|it| it.outcome == Outcome::Ok) {
             let Some(ChatSubject::Change {
                 log,
                 change,

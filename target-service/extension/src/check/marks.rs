@@ -11,7 +11,7 @@ use crate::history::{ChatSubject, Marks, group_changes};
 
 /// An attempt to send a receipt.
 pub(crate) struct ReceiptAttempt<'a> {
-    pub(crate) attempt: &'a Attempt,
+    pub(crate) attempt: Attempt<'a>,
     pub(crate) log: &'a str,
     pub(crate) user: u64,
     /// The position that the user claims to have read.
@@ -20,11 +20,10 @@ pub(crate) struct ReceiptAttempt<'a> {
     pub(crate) marks: Option<Marks>,
 }
 
-/// Returns all receipt attempts in completion order.
+/// Returns all receipt attempts in the order recorded.
 pub(crate) fn receipt_attempts(system: &SystemView) -> impl Iterator<Item = ReceiptAttempt<'_>> {
     system
-        .attempts
-        .iter()
+        .attempts_with_subject()
         .filter_map(|attempt| match attempt.subject.get::<ChatSubject>()? {
             ChatSubject::Receipt {
                 log, user, read, marks, ..
@@ -58,7 +57,7 @@ impl FinalLog {
         let reads = system.final_reads().into_iter();
         let contents = reads.map(|(log, read)| {
             let mut contents = Self::default();
-            for found in &read.items {
+            for found in read.items() {
                 contents.all.push(found.position);
                 contents.by_author.entry(found.author).or_default().push(found.position);
                 contents.items.extend(found.item.map(|item| (found.position, item)));

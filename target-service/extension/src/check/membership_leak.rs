@@ -31,11 +31,11 @@ impl Checker for MembershipLeak {
 }
 
 fn check_messages(system: &SystemView, memberships: &Memberships, tally: &mut CheckAccumulator) {
-    for shown in &system.delivered {
-        let item = shown.item.and_then(|item| system.items.get(&item));
-        let Some(item) = item.filter(|item| item.group) else {
-            continue;
-        };
+    if group_logs(system).is_empty() {
+        return;
+    }
+    let in_groups = system.items().filter(|item| item.group);
+    for (item, shown) in in_groups.flat_map(|item| system.arrivals_of(&item).into_iter().map(move |it| (item, it))) {
         let Some(group) = memberships.get(item.log.as_str()) else {
             tally.inconclusive(|| {
                 format!(
@@ -46,21 +46,21 @@ fn check_messages(system: &SystemView, memberships: &Memberships, tally: &mut Ch
             continue;
         };
         // `cross-user-leak` covers users who were never members.
-        if !group.was_member(shown.user) {
+        if !group.was_member(shown.device.user) {
             continue;
         }
         tally.add_assertions(1);
         // Prefer the log's position, because the stream's may itself be wrong.
         let position = item.position.unwrap_or(shown.position);
-        if group.span(shown.user, position).is_none() {
+        if group.span(shown.device.user, position).is_none() {
             tally.violated(shown.at, || {
                 format!(
                     "{} at position {position} was delivered to {} at {} (group membership of user {}: {})",
-                    describe::message(item),
-                    describe::device(shown.user, shown.device),
+                    describe::message(&item),
+                    describe::device(shown.device.user, shown.device.device),
                     describe::timestamp(shown.at),
-                    shown.user,
-                    membership_spans(group, shown.user)
+                    shown.device.user,
+                    membership_spans(group, shown.device.user)
                 )
             });
         }
@@ -134,6 +134,6 @@ pub(crate) fn membership_spans(group: &Membership, user: u64) -> String {
 
 /// Returns the logs of all groups to which a message was sent.
 pub(crate) fn group_logs(system: &SystemView) -> BTreeSet<&str> {
-    let in_groups = system.items.values().filter(|item| item.group);
-    in_groups.map(|item| item.log.as_str()).collect()
+    let in_groups = system.conversations().filter(|(.., is_group)| *is_group);
+    in_groups.map(|(log, ..)| log.as_str()).collect()
 }

@@ -28,12 +28,12 @@ impl Checker for OutsiderAccepted {
         let memberships = memberships(system);
         for (log, read) in system.final_reads() {
             let Some(group) = memberships.get(log) else { continue };
-            for found in &read.items {
+            for found in read.items() {
                 tally.add_assertions(1);
                 if group.span(found.author, found.position).is_some() {
                     continue;
                 }
-                let item = found.item.and_then(|item| system.items.get(&item));
+                let item = found.item.and_then(|item| system.item(item));
                 let at = item.map_or(read.ended, |item| item.known_committed_at());
                 tally.violated(at, || {
                     let message = found
@@ -56,7 +56,7 @@ impl Checker for OutsiderAccepted {
                 }
             }
         }
-        for attempt in system.attempts.iter().filter(|it| it.outcome == Outcome::Ok) {
+        for attempt in system.attempts_with_subject().filter(|it| it.outcome == Outcome::Ok) {
             let Some(ChatSubject::Change {
                 log,
                 actor,

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
+use firedrill_check::{CheckAccumulator, Checker, Monitor, describe, register_checker};
 use firedrill_core::{
     base::Nanos,
-    history::{History, SystemView},
+    history::{History, Input, Notification, SystemView},
 };
 
 use super::marks::{RunningMax, receipt_attempts};
@@ -25,54 +25,62 @@ impl Checker for ReceiptRegress {
         "delivery and read marks never decrease"
     }
 
+    fn monitor(&self) -> Option<Monitor> {
+        let mut last = BTreeMap::new();
+        Some(Box::new(move |input, _, _, tally| match input {
+            Input::Notification(_, it) if !it.repeated_on_wire => check_stream(&mut last, it, tally),
+            _ => {}
+        }))
+    }
+
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no user's marks were reported twice");
-        check_streams(system, tally);
         check_responses(system, tally);
         check_stored(system, tally);
     }
 }
 
 /// The notified user, device and stream incarnation, then the log and the user that the receipt is about.
-type ReceiptKey<'a> = (u64, u32, u64, &'a str, u64);
+type ReceiptKey = (u64, u32, u64, String, u64);
 
-/// Checks consecutive receipts in each device's stream.
-fn check_streams(system: &SystemView, tally: &mut CheckAccumulator) {
-    let mut last: BTreeMap<ReceiptKey<'_>, (u64, u64)> = BTreeMap::new();
-    for notification in system.notifications.iter().filter(|it| !it.repeated_on_wire) {
-        let Some(Notice::Receipt {
-            log,
-            user,
-            delivered,
-            read,
-            ..
-        }) = notification.notice.get()
-        else {
-            continue;
-        };
-        let key = (
-            notification.user,
-            notification.device,
-            notification.incarnation,
-            log.as_str(),
-            *user,
-        );
-        let Some(before) = last.insert(key, (*delivered, *read)) else {
-            continue;
-        };
-        tally.add_assertions(1);
-        if *delivered < before.0 || *read < before.1 {
-            tally.violated(notification.at, || {
-                format!(
-                    "{} was notified at {} that user {user} received {log} up to {delivered} and read it up to \
+/// Compares a receipt with the `last` one in its device's stream.
+fn check_stream(
+    last: &mut BTreeMap<ReceiptKey, (u64, u64)>,
+    notification: &Notification,
+    tally: &mut CheckAccumulator,
+) {
+    let Some(Notice::Receipt {
+        log,
+        user,
+        delivered,
+        read,
+        ..
+    }) = notification.notice.get()
+    else {
+        return;
+    };
+    let key = (
+        notification.user,
+        notification.device,
+        notification.incarnation,
+        log.clone(),
+        *user,
+    );
+    let Some(before) = last.insert(key, (*delivered, *read)) else {
+        return;
+    };
+    tally.add_assertions(1);
+    if *delivered < before.0 || *read < before.1 {
+        tally.violated(notification.at, || {
+            format!(
+                "{} was notified at {} that user {user} received {log} up to {delivered} and read it up to \
                      {read}, down from {} and {}",
-                    describe::device(notification.user, notification.device),
-                    describe::timestamp(notification.at),
-                    before.0,
-                    before.1
-                )
-            });
-        }
+                describe::device(notification.user, notification.device),
+                describe::timestamp(notification.at),
+                before.0,
+                before.1
+            )
+        });
     }
 }
 

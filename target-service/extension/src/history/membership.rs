@@ -122,6 +122,20 @@ impl Membership {
         spans.filter_map(move |(user, spans)| spans.iter().any(|span| span.contains(position)).then_some(*user))
     }
 
+    /// Returns each change's position, with the recipients of the messages between it and the next.
+    pub(super) fn members_after_changes(&self) -> Vec<(u64, Vec<u64>)> {
+        let members = |position: u64| {
+            self.spans
+                .keys()
+                .copied()
+                .filter(move |user| self.readable_span(*user, position).is_some())
+        };
+        self.counts
+            .keys()
+            .map(|position| (*position, members(*position).collect()))
+            .collect()
+    }
+
     /// Returns each change's position and the member count after it.
     pub fn counts(&self) -> impl Iterator<Item = (u64, u64)> {
         self.counts.iter().map(|(position, count)| (*position, *count))
