@@ -111,12 +111,13 @@ mod tests {
 
     #[test]
     fn all_clear_counts_only_if_it_lasts() {
-        let system = |reports: &[(u64, Option<bool>)]| SystemView {
-            custom: reports
+        let system = |reports: &[(u64, Option<bool>)]| {
+            let mut system = SystemView::default();
+            system.custom = reports
                 .iter()
                 .map(|&(ms, healthy)| Poll { ms, healthy }.into())
-                .collect(),
-            ..SystemView::default()
+                .collect();
+            system
         };
         let episode = episode(1000, Some(2000), 9000);
         let measure = |reports: &[(u64, Option<bool>)]| {

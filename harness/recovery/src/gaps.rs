@@ -299,7 +299,8 @@ impl<'a> Traffic<'a> {
         };
         let beside = [begin.operation.map(|it| it + 1), end.operation].into_iter().flatten();
         let holes: Duration = beside.map(|it| hole(it).unwrap_or(end.at.since(begin.at))).sum();
-        let below = millis(holes.max(2 * spacing) + end.latency.min(spacing) + late);
+        let thinned = Run::overlap(self.runs, (begin.at, end.at));
+        let below = millis(holes.max(2 * spacing) + end.latency.min(spacing) + late + thinned);
         let above = millis(begin.latency.min(spacing) + late);
         Measurement::interval(millis(end.at.since(begin.at)), below, above)
     }

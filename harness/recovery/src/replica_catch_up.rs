@@ -155,10 +155,8 @@ mod tests {
         let observed = (0..=30)
             .map(|i| i * 200)
             .flat_map(|ms| ["n1", "n2", "n3", "n4"].map(|node| build::observed(ms, node, status_at(node, ms))));
-        let system = SystemView {
-            observed: observed.collect(),
-            ..SystemView::default()
-        };
+        let mut system = SystemView::default();
+        system.observed = observed.collect();
         let episode = episode(1000, Some(2000), 6000);
         replica_catch_up(&system, &Commits::of(&system), &episode, episode.healed)
     }

@@ -282,10 +282,8 @@ mod tests {
     #[test]
     fn a_group_has_only_the_sessions_with_its_label() {
         let labelled = |session, label: &str| (session, BTreeSet::from([label.to_owned()]));
-        let system = SystemView {
-            session_groups: [labelled(1, "zone:a"), labelled(2, "zone:b")].into(),
-            ..SystemView::default()
-        };
+        let mut system = SystemView::default();
+        system.session_groups = [labelled(1, "zone:a"), labelled(2, "zone:b")].into();
         let contained = |group| [1, 2, 3].map(|session| Members::of(&system, group).contains(session));
         assert_eq!(contained("zone:b"), [false, true, false]);
         assert_eq!(contained(ALL_CLIENTS), [true; 3]);

@@ -59,6 +59,13 @@ impl Run {
         begun.last().filter(|it| middle < it.to.plus(tail(it)))
     }
 
+    /// Returns for how much of `from..to` dropped samples of the sorted `runs` may have completed.
+    pub(crate) fn overlap(runs: &[Self], (from, to): (Nanos, Nanos)) -> Duration {
+        let begun = runs[..runs.partition_point(|it| it.from < to)].iter().rev();
+        let overlaps = begun.map(|it| it.to.plus(it.wait).min(to).since(it.from.max(from)));
+        overlaps.take_while(|it| !it.is_zero()).sum()
+    }
+
     /// Returns the longest gap that `from..to` can contain, if none that begins in the run is longer than `step`.
     pub(crate) fn gap_max(&self, (from, to): (Nanos, Nanos), step: Duration) -> Duration {
         (self.from.since(from) + step)

@@ -17,8 +17,8 @@ const TIMES: [&str; 10] = [
     "time_to_recover",
     "time_to_first_success_after_heal",
     "time_to_recover_after_heal",
-    "drained_after_heal",
-    "sessions_back_after_heal",
+    "drained",
+    "sessions_back",
     "time_to_full_recovery",
     "downtime",
     "worst_gap",
@@ -198,7 +198,7 @@ fn shard_that_goes_idle_has_no_gap() {
         it.shard = format!("shard:{}", u8::from(has_moved));
     });
     let found = compare(&history);
-    assert!(row(&found.rows, "run", "send", "zone:east").worst_gap_ms.high() < Some(50.0));
+    assert!(row(&found.rows, "run", "send", "zone:west").worst_gap_ms.high() < Some(50.0));
 }
 
 #[test]
