@@ -280,7 +280,10 @@ impl<'a> Traffic<'a> {
                 millis(high.saturating_sub(value) + spacing),
             )
         });
+        let hidden_max = thinned.and_then(|it| it.high());
         let known = longest.map(|(begin, end)| self.measure(begin, end));
+        // The lower limit is that of the longest gap, which may be another one.
+        let known = known.map(|it| if it.value() < hidden_max { it.including(0.0) } else { it });
         known.into_iter().chain(thinned).reduce(Measurement::longer)
     }
 
