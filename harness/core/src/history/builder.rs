@@ -64,6 +64,7 @@ impl HistoryBuilder {
                 migrations: Vec::new(),
                 harness: Vec::new(),
                 host: Vec::new(),
+                violations: Vec::new(),
                 systems: BTreeMap::new(),
                 ended: Nanos(0),
             },
@@ -182,7 +183,7 @@ impl HistoryBuilder {
                 }
                 self.history.harness.push(event.clone());
             }
-            Event::Violation(_) => {}
+            Event::Violation(event) => self.history.violations.push(event.clone()),
             Event::Phase(event) => self.phases.push(event.clone()),
             Event::Fault(event) => self.faults.push(event.clone()),
             Event::Migration(event) => {

@@ -34,6 +34,8 @@ pub struct History {
     pub harness: Vec<HarnessEvent>,
     /// The host's load, in time order.
     pub host: Vec<HostSample>,
+    /// The violations that the run reported while it went on, as recorded. No check reads them.
+    pub violations: Vec<super::Violation>,
     /// The systems, by name.
     pub systems: BTreeMap<String, SystemView>,
     /// The time of the last event.
