@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod selector_tests;
 
-use std::{cell::OnceCell, collections::BTreeMap, ops::Range};
+use std::{cell::OnceCell, collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{
