@@ -155,10 +155,9 @@ mod tests {
                 .iter()
                 .map(move |node| build::observed(i * 200, node, status_at(node, i * 200)))
         });
-        SystemView {
-            observed: observed.collect(),
-            ..SystemView::default()
-        }
+        let mut system = SystemView::default();
+        system.observed = observed.collect();
+        system
     }
 
     /// Returns the status of a node whose group commits 100 entries per second, and which has applied `applied` of
