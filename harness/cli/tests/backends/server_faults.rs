@@ -159,8 +159,11 @@ pub(super) fn disk_faults_stall_and_stop_nodes_and_fill_holes() {
         { "at": "500ms", "power_loss": { "node": "n1" }, "heal_after": "100ms" },
     ]);
     let run = on_disks("fail-stop,fail-stop,parallel,sparse,sparse", steps).expect(0, &[]);
-    // One write stalled until the power loss, and one after the restart until the heal.
-    assert!(run.evidence("1-disk_delay").ends_with("calls affected: 2 write"));
+    // One call stalled until the power loss, and the first write after the restart until the heal. The fault can begin
+    // between the node's write and its fsync.
+    let delayed = run.evidence("1-disk_delay");
+    let expected = ["calls affected: 2 write", "calls affected: 1 fsync, 1 write"];
+    assert!(expected.iter().any(|it| delayed.ends_with(it)), "{delayed}");
     assert!(run.evidence("2-disk_error").contains("n2 exited and was restarted"));
     let n2 = run.log("n2");
     // The fault can begin between the node's two writes.
