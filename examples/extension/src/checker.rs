@@ -22,7 +22,7 @@ impl Checker for PositionReuse {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut owners = BTreeMap::new();
-        Some(Box::new(move |input, _, _, tally| {
+        Some(Monitor::with_attempts(move |input, _, _, tally| {
             let Input::Attempt { event, .. } = input else { return };
             let Subject::Item {
                 item,

@@ -87,7 +87,36 @@ impl From<Requirement> for Policy {
 /// The incremental part of a [`Checker`]. It gets each input of one system, with the history so far. Keep its state per
 /// device or log: [`SystemView::item`] and [`SystemView::arrivals_of`] look up earlier writes. The history's phases,
 /// faults and migrations are certain to be current only at an unexpected process exit, after a restore, and at the end.
-pub type Monitor = Box<dyn FnMut(&Input<'_>, &History, &SystemView, &mut CheckAccumulator) + Send>;
+pub struct Monitor {
+    pub(crate) observe: Box<ObserveBatch>,
+    pub(crate) wants_attempts: bool,
+}
+
+type ObserveBatch = dyn FnMut(&[Input<'_>], &History, &SystemView, &mut CheckAccumulator) + Send;
+
+impl Monitor {
+    /// Creates a monitor that gets every input except [`Input::Attempt`].
+    pub fn new(
+        mut observe: impl FnMut(&Input<'_>, &History, &SystemView, &mut CheckAccumulator) + Send + 'static,
+    ) -> Self {
+        Self {
+            observe: Box::new(move |inputs, history, system, tally| {
+                inputs.iter().for_each(|it| observe(it, history, system, tally))
+            }),
+            wants_attempts: false,
+        }
+    }
+
+    /// Creates a monitor that gets every input.
+    pub fn with_attempts(
+        observe: impl FnMut(&Input<'_>, &History, &SystemView, &mut CheckAccumulator) + Send + 'static,
+    ) -> Self {
+        Self {
+            wants_attempts: true,
+            ..Self::new(observe)
+        }
+    }
+}
 
 /// A correctness property that is evaluated against a history.
 pub trait Checker: Sync {

@@ -88,12 +88,13 @@ impl Checks {
             })
     }
 
-    /// Passes an input of a [`HistoryBuilder`] to the monitors.
-    pub fn observe(&mut self, history: &History, system: &SystemView, input: &Input<'_>) {
+    /// Passes inputs of a [`HistoryBuilder`] to the monitors.
+    pub fn observe(&mut self, history: &History, system: &SystemView, inputs: &[Input<'_>]) {
         let index = self.index_of(system);
         let SystemChecks { tallies, monitors, .. } = &mut self.systems[index];
-        for (check, monitor) in monitors {
-            monitor(input, history, system, &mut tallies[*check]);
+        let is_attempt = matches!(inputs, [Input::Attempt { .. }]);
+        for (check, monitor) in monitors.iter_mut().filter(|(_, it)| it.wants_attempts || !is_attempt) {
+            (monitor.observe)(inputs, history, system, &mut tallies[*check]);
         }
     }
 

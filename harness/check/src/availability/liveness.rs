@@ -35,7 +35,7 @@ impl Checker for Liveness {
         // Per device, its highest sequence, and the one that its last session change reported as current.
         let mut devices = PerDevice::<(u64, Option<u64>)>::default();
         let mut current_at_timeout = None;
-        Some(Box::new(move |input, history, system, tally| {
+        Some(Monitor::new(move |input, history, system, tally| {
             match (input, input.on_device()) {
                 (_, Some((_, device, event))) => {
                     let (shown, current) = devices.of(device);

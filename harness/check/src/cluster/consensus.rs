@@ -33,7 +33,7 @@ impl Checker for Consensus {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut groups: LookupMap<String, GroupReports> = LookupMap::default();
-        Some(Box::new(move |input, history, system, tally| {
+        Some(Monitor::new(move |input, history, system, tally| {
             let Input::Observed(observed) = input else { return };
             for group in observed.groups().iter().filter(|it| !it.term_inferred) {
                 let known = groups.entry(group.group.clone()).or_default();

@@ -20,7 +20,7 @@ impl Checker for DuplicateDelivered {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-        Some(Box::new(|input, _, system, tally| {
+        Some(Monitor::new(|input, _, system, tally| {
             let Input::Sighting(sighting) = input else { return };
             let Source::Delivery { device, entry, earlier } = sighting.source else {
                 return;

@@ -39,7 +39,7 @@ impl Checker for FalseCurrent {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut devices = PerDevice::<Progress>::default();
-        Some(Box::new(move |input, _, system, tally| {
+        Some(Monitor::new(move |input, _, system, tally| {
             let Some((at, device, event)) = input.on_device() else {
                 return;
             };

@@ -16,7 +16,7 @@ impl Checker for Misattributed {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-        Some(Box::new(|input, _, _, tally| {
+        Some(Monitor::new(|input, _, _, tally| {
             let Input::Sighting(sighting) = input else { return };
             let Some(sent) = sighting.write.as_ref().filter(|_| *sighting.log != ID_SET) else {
                 return;

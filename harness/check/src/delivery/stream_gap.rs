@@ -26,7 +26,7 @@ impl Checker for StreamGap {
     fn monitor(&self) -> Option<Monitor> {
         // Per device, the highest sequence so far, and the incarnation of its last entry.
         let mut streams = PerDevice::<(Option<u64>, Option<u64>)>::default();
-        Some(Box::new(move |input, _, _, tally| {
+        Some(Monitor::new(move |input, _, _, tally| {
             let Some((at, device, event)) = input.on_device() else {
                 return;
             };

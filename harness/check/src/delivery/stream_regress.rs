@@ -28,7 +28,7 @@ impl Checker for StreamRegress {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut streams = PerDevice::<Stream>::default();
-        Some(Box::new(move |input, _, _, tally| {
+        Some(Monitor::new(move |input, _, _, tally| {
             if let Some((at, device, DeviceEvent::Entry(entry))) = input.on_device() {
                 streams.of(device).check(at, device, entry, tally);
             }
@@ -52,6 +52,7 @@ struct Stream {
 
 #[derive(Default)]
 struct Incarnation {
+    highest: u64,
     /// The sequence and item of the latest entries, sorted.
     recent: VecDeque<(u64, Option<u64>)>,
     /// The highest sequence that no longer fits there.
@@ -66,8 +67,13 @@ impl Stream {
             shown.sequence,
         );
         tally.add_assertions(1);
-        let Incarnation { recent, forgotten } = self.incarnations.entry(shown.incarnation).or_default();
-        let last = recent.back().map_or(0, |it| it.0);
+        let Incarnation {
+            highest,
+            recent,
+            forgotten,
+        } = self.incarnations.entry(shown.incarnation).or_default();
+        let last = *highest;
+        *highest = last.max(sequence);
         let previous = self.previous.replace((shown.connection, shown.incarnation, sequence));
         let previous = previous.filter(|it| (it.0, it.1) == (shown.connection, shown.incarnation));
         if let Some((.., before)) = previous.filter(|it| sequence <= it.2) {

@@ -16,7 +16,7 @@ impl Checker for AbortedRead {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-        Some(Box::new(|input, _, _, tally| {
+        Some(Monitor::new(|input, _, _, tally| {
             let Input::Sighting(sighting) = input else { return };
             if let Some(item) = sighting
                 .write

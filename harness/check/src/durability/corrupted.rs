@@ -16,7 +16,7 @@ impl Checker for Corrupted {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-        Some(Box::new(|input, _, _, tally| {
+        Some(Monitor::new(|input, _, _, tally| {
             let Input::Sighting(sighting) = input else { return };
             if *sighting.log == ID_SET {
                 return;

@@ -59,7 +59,7 @@ impl Checker for RetryDuplicate {
 fn monitor(of_retried: bool) -> Monitor {
     // Where a read last found each item for which no response reported a position.
     let mut latest: LookupMap<u64, (Name, u64)> = LookupMap::default();
-    Box::new(move |input, history, system, tally| {
+    Monitor::with_attempts(move |input, history, system, tally| {
         let mut compare = |item, at, first: (&Name, u64), found: (&Name, u64), is_repeat: bool| {
             tally.add_assertions(1);
             if first != found || is_repeat {

@@ -16,7 +16,7 @@ impl Checker for Phantom {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-        Some(Box::new(|input, _, _, tally| {
+        Some(Monitor::new(|input, _, _, tally| {
             let Input::Sighting(sighting) = input else { return };
             let Some(item) = sighting.item else { return };
             tally.add_assertions(1);

@@ -27,9 +27,14 @@ impl Checker for Vanished {
             return;
         }
         let is_before_final = |log: &Name, at| finals.get(&log.id()).is_some_and(|read| at <= read.began);
-        let mut check = |item, log: &Name, at: Nanos, device: Option<&Device>| {
+        let mut check = |item, log: &Name, own: Option<&Name>, at: Nanos, device: Option<&Device>| {
             tally.add_assertions(1);
-            if !system.is_in_final_read(item, log) {
+            let is_there = if own == Some(log) {
+                system.is_stored(item)
+            } else {
+                system.is_misplaced(item, log)
+            };
+            if !is_there {
                 tally.violated(at, || {
                     let delivered = |it: &Device| format!("delivered to {}", describe::device(it.user, it.device));
                     let how = device.map_or_else(|| "read".to_owned(), delivered);
@@ -44,14 +49,14 @@ impl Checker for Vanished {
         };
         // Each item is checked once per log, at its first delivery or else its first read.
         let mut firsts = Vec::new();
-        system.for_each_arrived_item(|arrivals| {
+        system.for_each_arrived_item(|arrivals, own| {
             firsts.clear();
             firsts.extend(arrivals.iter().filter(|it| is_before_final(it.log, it.at)).copied());
             firsts.sort_by_key(|it| (it.log.id(), it.at));
             firsts.dedup_by_key(|it| it.log.id());
             firsts
                 .iter()
-                .for_each(|it| check(it.item, it.log, it.at, Some(it.device)));
+                .for_each(|it| check(it.item, it.log, own, it.at, Some(it.device)));
         });
         let mut checked: LookupMap<u32, IdSet> = LookupMap::default();
         for read in system.reads.iter().filter(|it| is_before_final(&it.log, it.ended)) {
@@ -59,7 +64,7 @@ impl Checker for Vanished {
             for item in read.ids().filter(|item| checked.insert(*item)) {
                 let mut arrivals = system.arrivals_of_id(item).into_iter();
                 if !arrivals.any(|it| *it.log == read.log && is_before_final(it.log, it.at)) {
-                    check(item, &read.log, read.ended, None);
+                    check(item, &read.log, system.item(item).map(|it| it.log), read.ended, None);
                 }
             }
         }

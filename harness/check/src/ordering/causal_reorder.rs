@@ -25,7 +25,7 @@ impl Checker for CausalReorder {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut users: LookupMap<(usize, u64), Participant> = LookupMap::default();
-        Some(Box::new(move |input, _, system, tally| {
+        Some(Monitor::new(move |input, _, system, tally| {
             let (Input::Sighting(seen) | Input::Stored(seen)) = input else {
                 return;
             };

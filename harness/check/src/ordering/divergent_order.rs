@@ -7,10 +7,10 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
-    history::{Device, History, ID_SET, Name, StoredRead, Stream, SystemView},
+    history::{Arrival, History, ID_SET, Input, Name, StoredRead, Stream, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, describe};
 
 pub(crate) struct DivergentOrder;
 
@@ -27,6 +27,31 @@ impl Checker for DivergentOrder {
         Requirement::Order.into()
     }
 
+    /// Compares the devices with the final reads. The rest is in `evaluate`.
+    fn monitor(&self) -> Option<Monitor> {
+        // Per read and device, the latest arrival among the items so far.
+        let mut latest: LookupMap<(usize, usize), (Nanos, u32, u64)> = LookupMap::default();
+        Some(Monitor::new(move |input, _, system, tally| {
+            let Input::Stored(found) = input else { return };
+            let (Some(order), Some(item)) = (found.order.filter(|_| !system.streams.is_empty()), found.item) else {
+                return;
+            };
+            let arrivals = found
+                .write
+                .as_ref()
+                .map_or_else(|| system.arrivals_of_id(item), |it| system.arrivals_of(it));
+            for it in arrivals.iter().filter(|it| it.is_first && it.log == found.log) {
+                compare(
+                    system,
+                    it,
+                    latest.entry((order, it.device.index)).or_default(),
+                    &|| describe::observer(found),
+                    tally,
+                );
+            }
+        }))
+    }
+
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no log was seen by two observers");
         let finals = system.final_reads();
@@ -37,22 +62,14 @@ impl Checker for DivergentOrder {
         // For each log without a final read: the reference device, and when it received each item.
         let mut references = BTreeMap::new();
         for (log, streams) in logs {
-            if let Some(read) = finals.get(log.as_str()) {
-                compare_devices(
-                    system,
-                    log,
-                    &mut read.ids().rev(),
-                    (&describe::read(read.began), None),
-                    tally,
-                );
-            } else if streams.len() > 1 {
+            if streams.len() > 1 && !finals.contains_key(log.as_str()) {
                 let devices = streams.iter().map(|it| (it.items, &system.devices[it.device]));
                 let longest = devices.min_by_key(|(items, it)| (Reverse(*items), it.user, it.device));
                 references.extend(longest.map(|(_, device)| (log, (device, Vec::new()))));
             }
         }
         if !references.is_empty() {
-            system.for_each_arrived_item(|arrivals| {
+            system.for_each_arrived_item(|arrivals, _| {
                 for it in arrivals.iter().filter(|it| it.is_first) {
                     if let Some((_, order)) = references.get_mut(it.log).filter(|own| own.0.index == it.device.index) {
                         order.push((it.at, it.ordinal, it.item));
@@ -62,14 +79,17 @@ impl Checker for DivergentOrder {
         }
         for (log, (device, mut order)) in references {
             order.sort_unstable();
-            let name = describe::device(device.user, device.device);
-            compare_devices(
-                system,
-                log,
-                &mut order.iter().rev().map(|it| it.2),
-                (&name, Some(device)),
-                tally,
-            );
+            let mut latest = LookupMap::default();
+            let arrivals = order.into_iter().flat_map(|it| system.arrivals_of_id(it.2));
+            for it in arrivals.filter(|it| it.is_first && it.log == log && it.device.index != device.index) {
+                compare(
+                    system,
+                    &it,
+                    latest.entry(it.device.index).or_default(),
+                    &|| describe::device(device.user, device.device),
+                    tally,
+                );
+            }
         }
         let mut others: BTreeMap<&str, Vec<&StoredRead>> = BTreeMap::new();
         for read in system.other_reads().filter(|it| it.log != ID_SET) {
@@ -83,38 +103,23 @@ impl Checker for DivergentOrder {
     }
 }
 
-/// Compares the devices with a reference order, which is given backwards. An item is out of order on a device if one
-/// that follows it in the reference arrived earlier.
-fn compare_devices(
+/// Takes the arrival of the next item of the reference order on one device, and the time, ordinal and item of the
+/// `previous` one. They are out of order if the earlier item arrived later.
+#[inline]
+fn compare(
     system: &SystemView,
-    log: &Name,
-    backwards: &mut dyn Iterator<Item = u64>,
-    (reference, own): (&str, Option<&Device>),
+    next: &Arrival<'_>,
+    previous: &mut (Nanos, u32, u64),
+    reference: &dyn Fn() -> String,
     tally: &mut CheckAccumulator,
 ) {
-    // Per device, the earliest arrival among the items so far.
-    let mut earliest: LookupMap<usize, (Nanos, u32, u64)> = LookupMap::default();
-    for item in backwards {
-        for it in system
-            .arrivals_of_id(item)
-            .iter()
-            .filter(|it| it.is_first && it.log == log)
-        {
-            if own.is_some_and(|own| own.index == it.device.index) {
-                continue;
-            }
-            tally.add_assertions(1);
-            let arrival = (it.at, it.ordinal, item);
-            let first = earliest.entry(it.device.index).or_insert(arrival);
-            if *first < arrival {
-                let observer = || describe::device(it.device.user, it.device.device);
-                tally.violated(it.at, || {
-                    reversed(system, &observer(), [first.2, item], it.at, reference)
-                });
-            } else {
-                *first = arrival;
-            }
-        }
+    tally.add_assertions(1);
+    let (at, ordinal, item) = std::mem::replace(previous, (next.at, next.ordinal, next.item));
+    if (at, ordinal) > (next.at, next.ordinal) {
+        let observer = || describe::device(next.device.user, next.device.device);
+        tally.violated(at, || {
+            reversed(system, &observer(), [next.item, item], at, &reference())
+        });
     }
 }
 

@@ -26,7 +26,7 @@ impl Checker for SenderReorder {
     fn monitor(&self) -> Option<Monitor> {
         // Per order and sender, the most recently sent message seen so far.
         let mut latest: LookupMap<(usize, u64), (Nanos, u64)> = LookupMap::default();
-        Some(Box::new(move |input, _, system, tally| {
+        Some(Monitor::new(move |input, _, system, tally| {
             let (Input::Sighting(seen) | Input::Stored(seen)) = input else {
                 return;
             };

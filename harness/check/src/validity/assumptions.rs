@@ -39,7 +39,7 @@ impl Checker for Assumptions {
     }
 
     fn monitor(&self) -> Option<Monitor> {
-        Some(Box::new(|input, _, _, tally| {
+        Some(Monitor::with_attempts(|input, _, _, tally| {
             if let Input::Attempt { event, previous, .. } = input {
                 check_times(event, *previous, tally);
             }

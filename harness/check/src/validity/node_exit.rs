@@ -24,7 +24,7 @@ impl Checker for NodeExit {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut undecided = Vec::new();
-        Some(Box::new(move |input, history, _, tally| match input {
+        Some(Monitor::new(move |input, history, _, tally| match input {
             Input::Process(process) => match process.change {
                 ProcessChange::Started => tally.add_assertions(1),
                 ProcessChange::Ended { asked_for: false, .. } if may_be_excused_later(history, process) => {

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, mem, time::Duration};
 use super::{
     Entry, Event, FaultEvent, Header, History, ID_SET, Input, MigrationChange, MigrationEvent, NodeStatus, Observed,
     Operation, Outcome, Phase, PhaseEvent, Phases, ProcessChange, ReadBack, ReadItem, STATUS_DELAY_GAUGE,
-    SessionChange, SessionUpdate, Source, StoredRead, Subject, SystemView, TraceIds, extension, fault_windows,
-    migrations,
-    queue::{Queue, Waiting},
+    SessionChange, SessionUpdate, Sighting, Source, StoredRead, Subject, SystemView, TraceIds, extension,
+    fault_windows, migrations,
+    queue::{BATCH, Queue, Waiting},
 };
 use crate::base::{Nanos, sort_nearly_sorted};
 
@@ -21,14 +21,15 @@ const IDLE_ROUNDS: u64 = 7;
 const WRITE_GRACE: Duration = Duration::from_secs(10);
 const END: Nanos = Nanos(u64::MAX);
 
-/// Receives each [`Input`] with the history so far and the system that it concerns.
-pub type Observer<'a> = dyn FnMut(&History, &SystemView, &Input<'_>) + 'a;
+/// Receives the inputs in batches, with the history so far and the system that it concerns.
+pub type Observer<'a> = dyn FnMut(&History, &SystemView, &[Input<'_>]) + 'a;
 
 /// The state of the one-pass analysis. Events must come in the order recorded.
 #[derive(Debug)]
 pub struct HistoryBuilder {
     history: History,
-    feeds: BTreeMap<String, Feed>,
+    /// In the order of the history's systems.
+    feeds: Vec<Feed>,
     phases: Vec<PhaseEvent>,
     faults: Vec<FaultEvent>,
     migrations: Vec<MigrationEvent>,
@@ -68,7 +69,7 @@ impl HistoryBuilder {
                 systems: BTreeMap::new(),
                 ended: Nanos(0),
             },
-            feeds: BTreeMap::new(),
+            feeds: Vec::new(),
             phases: Vec::new(),
             faults: Vec::new(),
             migrations: Vec::new(),
@@ -94,21 +95,31 @@ impl HistoryBuilder {
         builder.finish(observer)
     }
 
-    fn system(&mut self, name: &str) -> (&mut SystemView, &mut Feed) {
-        if !self.feeds.contains_key(name) {
-            let system = SystemView {
-                name: name.to_owned(),
-                kind: "unknown".to_owned(),
-                ..SystemView::default()
-            };
-            self.history.systems.insert(name.to_owned(), system);
-            self.feeds.insert(name.to_owned(), Feed::default());
-        }
+    /// Returns the place of a system, after adding it if it is new.
+    #[inline]
+    fn place_of(&mut self, name: &str) -> usize {
         self.history
             .systems
-            .get_mut(name)
-            .zip(self.feeds.get_mut(name))
-            .expect("inserted above")
+            .keys()
+            .position(|it| it == name)
+            .unwrap_or_else(|| {
+                let place = self.history.systems.keys().take_while(|it| it.as_str() < name).count();
+                let system = SystemView {
+                    name: name.to_owned(),
+                    kind: "unknown".to_owned(),
+                    ..SystemView::default()
+                };
+                self.history.systems.insert(name.to_owned(), system);
+                self.feeds.insert(place, Feed::default());
+                place
+            })
+    }
+
+    #[inline]
+    fn system(&mut self, name: &str) -> (&mut SystemView, &mut Feed) {
+        let place = self.place_of(name);
+        let system = self.history.systems.values_mut().nth(place);
+        (system.expect("each feed has a system"), &mut self.feeds[place])
     }
 
     /// Adds the next event.
@@ -178,7 +189,7 @@ impl HistoryBuilder {
             Event::HealthCheck(event) => self.system(&event.system).0.health_checks.push(event.clone()),
             Event::Host(event) => self.history.host.push(event.clone()),
             Event::Harness(event) => {
-                for feed in self.feeds.values_mut() {
+                for feed in &mut self.feeds {
                     feed.queue.push(at, Waiting::Harness(event.kind));
                 }
                 self.history.harness.push(event.clone());
@@ -219,11 +230,11 @@ impl HistoryBuilder {
         observer(
             &self.history,
             system,
-            &Input::Attempt {
+            &[Input::Attempt {
                 event,
                 write: write.as_ref(),
                 previous,
-            },
+            }],
         );
     }
 
@@ -254,22 +265,31 @@ impl HistoryBuilder {
         entries: &mut dyn Iterator<Item = (&ReadItem, Source<'static>)>,
         observer: &mut Observer<'_>,
     ) {
-        let (system, mut news) = (&self.history.systems[name], Vec::new());
+        let place = self.place_of(name);
+        let (system, mut news, mut ready) = (&self.history.systems[name], Vec::new(), Vec::new());
         for (found, source) in entries {
             let write = found.item.and_then(|item| system.operations.write(item));
-            let sighting = system.sighting(at, found, log, write.as_ref(), source);
-            let is_known = sighting
-                .write
-                .is_some_and(|it| it.acked.is_some() && it.answered.is_some());
-            news.extend(found.item.filter(|_| !is_known).map(|item| (item, found.position)));
-            if found.item.is_none()
-                || (write.is_some_and(|it| it.is_settled) && sighting.write.is_some_and(|it| it.acked.is_some()))
-            {
-                observer(&self.history, system, &Input::Sighting(&sighting));
-            } else if let Some(feed) = self.feeds.get_mut(name) {
-                feed.queue.push(at, Waiting::Read(found.clone(), log, source));
+            ready.push(system.sighting(at, found, log, write.as_ref(), source));
+            let acked = ready
+                .last()
+                .and_then(|it| it.write.as_ref())
+                .filter(|it| it.acked.is_some());
+            if let Some(item) = found.item {
+                if acked.is_none_or(|it| it.answered.is_none()) {
+                    news.push((item, found.position));
+                }
+                if acked.is_none() || !write.is_some_and(|it| it.is_settled) {
+                    ready.pop();
+                    self.feeds[place]
+                        .queue
+                        .push(at, Waiting::Read(found.clone(), log, source));
+                }
+            }
+            if ready.len() == BATCH {
+                pass_on(&mut ready, |it| Input::Sighting(it), &self.history, system, observer);
             }
         }
+        pass_on(&mut ready, |it| Input::Sighting(it), &self.history, system, observer);
         let first_reads = &mut self.system(name).0.evidence.first_reads;
         for (item, position) in news {
             let first = first_reads.entry((item, log)).or_insert((at, position));
@@ -289,7 +309,7 @@ impl HistoryBuilder {
 
     fn release(&mut self, until: Nanos, idle_rounds: u64, observer: &mut Observer<'_>) {
         let mut has_exit = false;
-        for (system, feed) in self.history.systems.values_mut().zip(self.feeds.values()) {
+        for (system, feed) in self.history.systems.values_mut().zip(&self.feeds) {
             sort_nearly_sorted(&mut system.observed[feed.observed..], |it| it.at);
             let processes = &mut system.processes[feed.processes..];
             processes.sort_by_key(|it| it.at);
@@ -302,18 +322,16 @@ impl HistoryBuilder {
             self.derive_timeline();
         }
         let history = &self.history;
-        for (system, feed) in history.systems.values().zip(self.feeds.values_mut()) {
-            let each = &mut |input: &Input<'_>| observer(history, system, input);
-            for process in system.processes[feed.processes..]
+        for (system, feed) in history.systems.values().zip(&mut self.feeds) {
+            let each = &mut |inputs: &[Input<'_>]| observer(history, system, inputs);
+            let processes = system.processes[feed.processes..]
                 .iter()
-                .take_while(|it| it.at <= until)
-            {
-                each(&Input::Process(process));
-                feed.processes += 1;
-            }
-            for observed in system.observed[feed.observed..].iter().take_while(|it| it.at <= until) {
-                each(&Input::Observed(observed));
-                feed.observed += 1;
+                .take_while(|it| it.at <= until);
+            let observed = system.observed[feed.observed..].iter().take_while(|it| it.at <= until);
+            let processes = processes.inspect(|_| feed.processes += 1).map(Input::Process);
+            let inputs = Vec::from_iter(processes.chain(observed.inspect(|_| feed.observed += 1).map(Input::Observed)));
+            if !inputs.is_empty() {
+                each(&inputs);
             }
             feed.queue.release(system, until, self.patience, each);
         }
@@ -337,7 +355,7 @@ impl HistoryBuilder {
     fn sort_lists(&mut self) {
         self.history.harness.sort_by_key(|it| it.at);
         self.history.host.sort_by_key(|it| it.at);
-        for (system, feed) in self.history.systems.values_mut().zip(self.feeds.values()) {
+        for (system, feed) in self.history.systems.values_mut().zip(&self.feeds) {
             sort_nearly_sorted(&mut system.notifications, |it| (it.at, it.sequence));
             sort_nearly_sorted(&mut system.custom, |it| (it.began(), it.at()));
             sort_nearly_sorted(&mut system.sessions, |it| it.at);
@@ -375,24 +393,36 @@ impl HistoryBuilder {
         }
         self.release(END, 0, observer);
         self.sort_lists();
-        for name in self.feeds.keys() {
-            replay_final_reads(&mut self.history, name, observer);
+        for name in Vec::from_iter(self.history.systems.keys().cloned()) {
+            replay_final_reads(&mut self.history, &name, observer);
         }
         for system in self.history.systems.values_mut() {
             extension::all().iter().for_each(|it| it.finish(system));
             system.run_audit();
         }
         for system in self.history.systems.values() {
-            observer(&self.history, system, &Input::End);
+            observer(&self.history, system, &[Input::End]);
         }
         self.history
     }
 }
 
+/// Passes on a batch of sightings, and clears it.
+fn pass_on(
+    sightings: &mut Vec<Sighting<'_>>,
+    input: impl for<'a> Fn(&'a Sighting<'a>) -> Input<'a>,
+    history: &History,
+    system: &SystemView,
+    observer: &mut Observer<'_>,
+) {
+    observer(history, system, &Vec::from_iter(sightings.iter().map(input)));
+    sightings.clear();
+}
+
 /// Passes on the entries of the final reads, and notes which items they hold and where.
 fn replay_final_reads(history: &mut History, name: &str, observer: &mut Observer<'_>) {
     let system = &history.systems[name];
-    let mut evidence = super::reads::ReadEvidence::default();
+    let (mut evidence, mut batch) = (super::reads::ReadEvidence::default(), Vec::new());
     for (order, read) in (system.streams.len()..).zip(system.final_reads().into_values()) {
         for found in read.items() {
             let Some(item) = found.item else { continue };
@@ -422,9 +452,13 @@ fn replay_final_reads(history: &mut History, name: &str, observer: &mut Observer
                 None => drop(evidence.misplaced.insert((item, read.log.id()))),
             }
             sighting.order = (!found.is_repeat && read.log != ID_SET).then_some(order);
-            observer(history, system, &Input::Stored(&sighting));
+            batch.push(sighting);
+            if batch.len() == BATCH {
+                pass_on(&mut batch, |it| Input::Stored(it), history, system, observer);
+            }
         }
     }
+    pass_on(&mut batch, |it| Input::Stored(it), history, system, observer);
     if let Some(known) = history.systems.get_mut(name).map(|it| &mut it.evidence) {
         (known.stored, known.misplaced, known.positions) = (evidence.stored, evidence.misplaced, evidence.positions);
     }

@@ -278,23 +278,25 @@ impl SystemView {
         found
     }
 
-    /// Passes all arrivals to `each`, those of one item at a time.
-    pub fn for_each_arrived_item<'a>(&'a self, mut each: impl FnMut(&[Arrival<'a>])) {
-        let (mut same, mut base) = (Vec::<Arrival<'a>>::new(), [0; 3]);
+    /// Passes all arrivals to `each`, those of one item at a time, with the log that the run wrote it to, if any.
+    pub fn for_each_arrived_item<'a>(&'a self, mut each: impl FnMut(&[Arrival<'a>], Option<&'a Name>)) {
+        let (mut same, mut base, mut log) = (Vec::<Arrival<'a>>::new(), [0; 3], None);
         for block in &self.arrivals.rows.blocks {
             block.for_each(|row| {
                 if same.first().is_some_and(|it| it.item != row[0]) {
-                    each(&same);
+                    each(&same, log);
                     same.clear();
                 }
                 if same.is_empty() {
-                    base = self.base(self.operations.write(row[0]).as_ref());
+                    let write = self.operations.write(row[0]);
+                    base = self.base(write.as_ref());
+                    log = write.map(|_| self.names.at(narrow(base[2])));
                 }
                 same.push(self.arrival(row, base));
             });
         }
         if !same.is_empty() {
-            each(&same);
+            each(&same, log);
         }
     }
 

@@ -362,7 +362,10 @@ impl SystemView {
             let groups = event.groups.iter().map(|(label, value)| format!("{label}:{value}"));
             self.session_groups.entry(event.session).or_default().extend(groups);
         }
-        let class = table.classes.iter().position(|it| it.name() == event.class.name());
+        let class = table
+            .classes
+            .iter()
+            .position(|it| std::ptr::eq(it.info(), event.class.info()) || *it == event.class);
         let class = narrow(class.unwrap_or_else(|| {
             table.classes.push(event.class);
             table.classes.len() - 1

@@ -8,6 +8,9 @@ use super::{
 };
 use crate::base::{IdSet, Nanos, sort_nearly_sorted};
 
+/// The most inputs that are passed on at once. They fit in the processor's cache.
+pub(super) const BATCH: usize = 64;
+
 /// An event that checkers have yet to see. Devices and logs are given by their numbers.
 #[derive(Debug)]
 pub(super) enum Waiting {
@@ -49,52 +52,71 @@ impl Queue {
         system: &SystemView,
         until: Nanos,
         patience: Duration,
-        each: &mut dyn FnMut(&Input<'_>),
+        each: &mut dyn FnMut(&[Input<'_>]),
     ) {
         if let Some(earliest) = self.events.range(self.sorted..).map(|it| it.0).min() {
             let events = self.events.make_contiguous();
             let settled = events[..self.sorted].partition_point(|it| it.0 < earliest);
             sort_nearly_sorted(&mut events[settled..], order);
         }
-        while let Some((at, event)) = self.events.front().filter(|it| it.0 <= until) {
-            let write = match event {
-                Waiting::Arrival(ReadItem { item: Some(item), .. }, ..)
-                | Waiting::Read(ReadItem { item: Some(item), .. }, ..) => {
-                    let write = system.operations.write(*item);
+        let (mut sightings, mut count) = (Vec::new(), BATCH);
+        while count == BATCH {
+            // The deliveries of one message tend to follow each other.
+            let mut latest: Option<(u64, Option<Row>)> = None;
+            count = 0;
+            for (at, event) in self.events.iter().take(BATCH).take_while(|it| it.0 <= until) {
+                let (found, log, source, order) = match event {
+                    Waiting::Arrival(found, entry, added) => {
+                        let (device, earlier) = (&system.devices[added.device], added.earlier);
+                        (
+                            found,
+                            added.log,
+                            Source::Delivery {
+                                device,
+                                entry: *entry,
+                                earlier,
+                            },
+                            added.first_in,
+                        )
+                    }
+                    Waiting::Read(found, log, source) => (found, *log, *source, None),
+                    _ => {
+                        count += 1;
+                        continue;
+                    }
+                };
+                let mut write = None;
+                if let Some(item) = found.item {
+                    latest.take_if(|it| it.0 != item);
+                    write = latest
+                        .get_or_insert_with(|| (item, system.operations.write(item)))
+                        .1
+                        .as_ref();
                     if !write.is_some_and(|it| it.is_settled) {
                         if write.map_or(*at, |it| it.finished.max(*at)).plus(patience) > until {
                             break;
                         }
-                        self.abandoned.insert(*item);
+                        self.abandoned.insert(item);
                     }
-                    write
                 }
-                _ => None,
-            };
-            match event {
-                Waiting::Arrival(found, entry, added) => {
-                    let (device, earlier) = (&system.devices[added.device], added.earlier);
-                    let source = Source::Delivery {
-                        device,
-                        entry: *entry,
-                        earlier,
-                    };
-                    let mut sighting = system.sighting(*at, found, added.log, write.as_ref(), source);
-                    sighting.order = added.first_in;
-                    each(&Input::Sighting(&sighting));
-                }
-                Waiting::Read(found, log, source) => each(&Input::Sighting(&system.sighting(
-                    *at,
-                    found,
-                    *log,
-                    write.as_ref(),
-                    *source,
-                ))),
-                Waiting::Notification(device, it) => each(&Input::Notification(&system.devices[*device], it)),
-                Waiting::Session(device, change) => each(&Input::Session(*at, &system.devices[*device], change)),
-                Waiting::Harness(kind) => each(&Input::Harness(*kind)),
+                sightings.push(Sighting {
+                    order,
+                    ..system.sighting(*at, found, log, write, source)
+                });
+                count += 1;
             }
-            self.events.pop_front();
+            let mut seen = sightings.iter();
+            let inputs = self.events.iter().take(count).filter_map(|(at, event)| match event {
+                Waiting::Arrival(..) | Waiting::Read(..) => seen.next().map(Input::Sighting),
+                Waiting::Notification(device, it) => Some(Input::Notification(&system.devices[*device], it)),
+                Waiting::Session(device, change) => Some(Input::Session(*at, &system.devices[*device], change)),
+                Waiting::Harness(kind) => Some(Input::Harness(*kind)),
+            });
+            if count > 0 {
+                each(&Vec::from_iter(inputs));
+            }
+            sightings.clear();
+            self.events.drain(..count);
         }
         self.sorted = self.events.len();
     }

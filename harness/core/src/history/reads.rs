@@ -115,11 +115,10 @@ impl SystemView {
         self.evidence.stored.contains(item)
     }
 
-    /// Returns whether the final read of `log` has this id, whichever log it was written to, if any. Needs a finished
-    /// history.
+    /// Returns whether the final read of `log` has this id, although the run did not write it to that log. Needs a
+    /// finished history.
     #[must_use]
-    pub fn is_in_final_read(&self, item: u64, log: &Name) -> bool {
-        let is_own_log = || self.item(item).is_some_and(|it| it.log == log);
-        self.evidence.misplaced.contains(&(item, log.id())) || (self.is_stored(item) && is_own_log())
+    pub fn is_misplaced(&self, item: u64, log: &Name) -> bool {
+        self.evidence.misplaced.contains(&(item, log.id()))
     }
 }

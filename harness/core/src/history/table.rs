@@ -139,26 +139,12 @@ impl<const N: usize> Packed<N> {
         // The line usually predicts the place, which saves the cache misses of a binary search.
         let line = &self.columns[0];
         let guess = (id.saturating_sub(line.base) << SLOPE_SHIFT).checked_div(line.slope.cast_unsigned());
-        let guess = usize::try_from(guess.unwrap_or(0)).unwrap_or(0).min(self.len);
-        let is_before = |index| self.value(index, 0) < id;
-        let (mut low, mut high, mut step) = (guess, guess, 1);
-        while low > 0 && !is_before(low - 1) {
-            (high, low, step) = (low - 1, low.saturating_sub(step), step * 2);
-        }
-        while high < self.len && is_before(high) {
-            (low, high, step) = (high + 1, (high + step).min(self.len), step * 2);
-        }
-        while low < high {
-            let middle = low.midpoint(high);
-            (low, high) = if is_before(middle) {
-                (middle + 1, high)
-            } else {
-                (low, middle)
-            };
-        }
-        low..(low..self.len)
-            .find(|index| self.value(*index, 0) != id)
-            .unwrap_or(self.len)
+        let guess = usize::try_from(guess.unwrap_or(0)).unwrap_or(0);
+        let first = search(self.len, guess, |index| self.value(index, 0) < id);
+        first
+            ..(first..self.len)
+                .find(|index| self.value(*index, 0) != id)
+                .unwrap_or(self.len)
     }
 }
 
@@ -175,6 +161,9 @@ pub(super) struct Block<const N: usize> {
 impl<const N: usize> Block<N> {
     /// Passes the rows to `each`, sorted by key.
     pub(super) fn for_each(&self, mut each: impl FnMut([u64; N])) {
+        if let Some(packed) = self.packed.as_ref().filter(|_| self.unpacked.is_empty()) {
+            return packed.rows().for_each(each);
+        }
         let mut newer = self.unpacked.iter().peekable();
         for row in self.packed.iter().flat_map(|it| it.rows()) {
             while let Some(earlier) = newer.next_if(|it| key(it) < key(&row)) {
@@ -215,7 +204,12 @@ impl<const N: usize> Table<N> {
     /// Adds a row, or replaces the one with the same key. Returns the index of its block.
     pub(super) fn put(&mut self, row: [u64; N]) -> usize {
         let index = *self.indexes.entry(row[0] / BLOCK_IDS).or_insert_with(|| {
-            self.blocks.push(Block::default());
+            // A block usually fills up like the one before it.
+            let expected = self.blocks.last().map_or(0, |it| it.unpacked.len());
+            self.blocks.push(Block {
+                unpacked: Vec::with_capacity(expected),
+                ..Block::default()
+            });
             self.blocks.len() - 1
         });
         let block = &mut self.blocks[index];
@@ -226,7 +220,7 @@ impl<const N: usize> Table<N> {
         }
         block.changed = self.round;
         let rows = &mut block.unpacked;
-        let place = count_before(rows, |it| key(it) < key(&row));
+        let place = search(rows.len(), rows.len(), |index| key(&rows[index]) < key(&row));
         match rows.get_mut(place).filter(|it| key(it) == key(&row)) {
             Some(old) => *old = row,
             None => rows.insert(place, row),
@@ -241,8 +235,7 @@ impl<const N: usize> Table<N> {
             return;
         };
         let block = &self.blocks[*index];
-        let newer = &block.unpacked[count_before(&block.unpacked, |it| it[0] < id)..];
-        let newer = &newer[..newer.iter().take_while(|it| it[0] == id).count()];
+        let newer = rows_of(&block.unpacked, id);
         if let Some(packed) = &block.packed {
             for index in packed.range_of(id) {
                 let row = packed.row(index);
@@ -268,14 +261,37 @@ impl<const N: usize> Table<N> {
     }
 }
 
-/// Like `partition_point`, but faster if the point is near the end, as it is for recent ids.
+/// Like `partition_point` on the indexes below `len`, but searches outwards from `guess`.
 #[inline]
-fn count_before<T>(sorted: &[T], is_before: impl Fn(&T) -> bool) -> usize {
-    let (head, tail) = sorted.split_at(sorted.len().saturating_sub(4));
-    match tail.iter().rposition(&is_before) {
-        Some(last) => head.len() + last + 1,
-        None => head.partition_point(is_before),
+fn search(len: usize, guess: usize, is_before: impl Fn(usize) -> bool) -> usize {
+    let (mut low, mut high, mut step) = (guess.min(len), guess.min(len), 1);
+    while low > 0 && !is_before(low - 1) {
+        (high, low, step) = (low - 1, low.saturating_sub(step), step * 2);
     }
+    while high < len && is_before(high) {
+        (low, high, step) = (high + 1, (high + step).min(len), step * 2);
+    }
+    while low < high {
+        let middle = low.midpoint(high);
+        (low, high) = if is_before(middle) {
+            (middle + 1, high)
+        } else {
+            (low, middle)
+        };
+    }
+    low
+}
+
+/// Returns the rows with this id, of rows of one block that are sorted by it.
+#[inline]
+fn rows_of<const N: usize>(rows: &[[u64; N]], id: u64) -> &[[u64; N]] {
+    let span = rows.first().zip(rows.last()).map(|(first, last)| (first[0], last[0]));
+    let Some((first, last)) = span.filter(|(first, last)| (*first..=*last).contains(&id)) else {
+        return &[];
+    };
+    let guess = narrow(id - first) as usize * rows.len() / (narrow(last - first) as usize + 1);
+    let later = &rows[search(rows.len(), guess, |index| rows[index][0] < id)..];
+    &later[..later.iter().take_while(|it| it[0] == id).count()]
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ impl Checker for Account {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut accounts = Accounts::default();
-        Some(Box::new(move |input, _, _, tally| {
+        Some(Monitor::with_attempts(move |input, _, _, tally| {
             let Input::Attempt { event, .. } = input else { return };
             if let Some((phone, user, created)) = signed_up(event.class, event.outcome, event.subject.get()) {
                 accounts.check_sign_up(event, phone, user, created, tally);

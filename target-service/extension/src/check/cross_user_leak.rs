@@ -30,7 +30,7 @@ impl Checker for CrossUserLeak {
     fn monitor(&self) -> Option<Monitor> {
         // Only the final read shows who was in a group. Until then: how often each user saw it, and the first time.
         let mut in_groups: BTreeMap<(Name, u64), (u64, Nanos, String)> = BTreeMap::new();
-        Some(Box::new(move |input, _, system, tally| match input {
+        Some(Monitor::new(move |input, _, system, tally| match input {
             Input::Sighting(sighting) => {
                 let (Some((user, _)), Some(item)) = (sighting.observer(), &sighting.write) else {
                     return;

@@ -27,7 +27,7 @@ impl Checker for ReceiptRegress {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut last = BTreeMap::new();
-        Some(Box::new(move |input, _, _, tally| match input {
+        Some(Monitor::new(move |input, _, _, tally| match input {
             Input::Notification(_, it) if !it.repeated_on_wire => check_stream(&mut last, it, tally),
             _ => {}
         }))

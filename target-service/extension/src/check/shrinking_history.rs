@@ -47,7 +47,7 @@ impl Checker for ShrinkingHistory {
             return;
         }
         let mut shown: BTreeMap<Session, SeenPositions<'_>> = BTreeMap::new();
-        system.for_each_arrived_item(|arrivals| {
+        system.for_each_arrived_item(|arrivals, _| {
             for it in arrivals.iter().filter(|it| !it.repeated_on_wire) {
                 let session = (it.device.session, it.device.user, it.device.device);
                 if told.contains_key(&session) {
