@@ -39,7 +39,7 @@ mod validate;
 mod watch;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use firedrill_core::{base::Exit, history::IN_MEMORY_VARIABLE};
+use firedrill_core::base::Exit;
 pub use include_dir::Dir;
 
 const LONG_ABOUT: &str = "\
@@ -160,13 +160,6 @@ pub fn main(built_in: &'static Dir<'static>) -> std::process::ExitCode {
 }
 
 fn dispatch(command: Command) -> error::Ended {
-    if let Ok(value) = std::env::var(IN_MEMORY_VARIABLE)
-        && value.parse::<u64>().is_err()
-    {
-        let why =
-            format!("{IN_MEMORY_VARIABLE} is `{value}`: set it to a number of events, such as 500000, or unset it");
-        return error::fail(Exit::Usage, why);
-    }
     match command {
         Command::Run(args) => Ok(run::main(&args)),
         Command::Matrix(args) => matrix::main(&args),

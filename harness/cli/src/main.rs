@@ -1,10 +1,9 @@
 //! Entry point of the `firedrill` binary, which also runs the nodes of the chat service.
 
-use firedrill_core::base::spill;
 use mimalloc::MiMalloc;
 
 #[global_allocator]
-static ALLOCATOR: spill::Allocator<MiMalloc> = spill::Allocator(MiMalloc);
+static ALLOCATOR: MiMalloc = MiMalloc;
 
 static SCENARIOS: include_dir::Dir<'_> = include_dir::include_dir!("$CARGO_MANIFEST_DIR/../../scenarios");
 

@@ -27,7 +27,7 @@ use crate::{
     output::{Format, note, out, out_json, plan_changes},
     runtime::{self, Signals},
     scenarios,
-    watch::ProgressDisplay,
+    watch::{ProgressDisplay, violation_line},
 };
 
 const EXAMPLES: &str = "\
@@ -39,6 +39,8 @@ Examples:
                                             replay the outage's timeline on a NATS cluster
   firedrill run meta-2021-backbone --backend sim --profile documented
                                             simulate the outage at its real length of six hours
+  firedrill run leader-kill --repeat 100 --fail-fast
+                                            stop at the first violation, within its run and within the batch
   firedrill run leader-kill --repeat 5 --out /tmp/five
                                             run five consecutive seeds and summarize each metric
   firedrill run leader-kill --repeat 9 --out /tmp/nine --resume
@@ -96,6 +98,9 @@ pub(crate) struct Args {
     /// Keep the nodes' data directories even if the run passes
     #[arg(long)]
     keep_data: bool,
+    /// Stop at the first violation: heal, read back and exit with 7, without the remaining steps and runs
+    #[arg(long)]
+    fail_fast: bool,
     /// Continue the batch in --out: reuse finished runs of the same plan and run the rest
     #[arg(long, requires = "out", conflicts_with = "controller")]
     resume: bool,
@@ -126,6 +131,7 @@ impl Args {
             repeat: Some(1),
             out,
             keep_data: false,
+            fail_fast: false,
             resume: false,
             controller: None,
             credentials: grpc::Credentials::default(),
@@ -320,6 +326,12 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
     let mut done = Vec::new();
     let mut stopped = None;
     for job in jobs {
+        if args.fail_fast && done.iter().any(|it: &batch::Outcome| it.exit == Exit::Violation) {
+            let why = "stopped after the first run with a violation, as --fail-fast asks";
+            note(&format!("\n{why}"));
+            stopped = Some((Exit::Violation, why.to_owned()));
+            break;
+        }
         if signals.any_received() {
             stopped = Some((Exit::Interrupted, "interrupted between two runs".to_owned()));
             break;
@@ -335,7 +347,8 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
         if several && args.format == Format::Human {
             note(&format!("\n{} seed {}", job.scenario, job.seed));
         }
-        let (dir, ended) = match run_job(args, &mut connection, &job, &mut signals).await {
+        let (dir, ended) = match run_job(args, &mut connection, &job, &mut signals, args.format != Format::Human).await
+        {
             Ok(ended) => ended,
             Err(status) => {
                 let error = JobError::rejected(&job, status);
@@ -475,7 +488,7 @@ pub(crate) async fn run_silently(
 ) -> Result<(Exit, RunEnded), JobError> {
     let args = Args::single(job.path.clone(), job.seed, backend.to_owned(), None, Format::Json);
     let (mut connection, embedded) = connect_controller(&args).await?;
-    let ended = run_job(&args, &mut connection, job, signals).await;
+    let ended = run_job(&args, &mut connection, job, signals, false).await;
     if let Some(embedded) = embedded {
         embedded.shut_down().await;
     }
@@ -489,11 +502,13 @@ fn exit_of(ended: &RunEnded) -> Exit {
 }
 
 /// Starts a run and watches it until it ends. The first signal heals and aborts it; the second exits without healing.
+/// With `notes_violations`, they go to standard error even though the format shows no progress.
 async fn run_job(
     args: &Args,
     Connection { client, namespace }: &mut Connection,
     job: &Job,
     signals: &mut Signals,
+    notes_violations: bool,
 ) -> Result<(PathBuf, RunEnded), tonic::Status> {
     let request = StartRunRequest {
         scenario_yaml: job.yaml.clone(),
@@ -501,6 +516,7 @@ async fn run_job(
         seed: Some(job.seed),
         backend: args.backend.clone(),
         keep_data: args.keep_data,
+        fail_fast: args.fail_fast,
         namespace: namespace.clone(),
         out_dir: job
             .dir
@@ -536,8 +552,10 @@ async fn run_job(
                     return Err(tonic::Status::internal("the event stream closed before the run ended"));
                 };
                 watch.on_event(&event);
-                if let Some(Event::Ended(ended)) = event.event {
-                    break ended;
+                match event.event {
+                    Some(Event::Ended(ended)) => break ended,
+                    Some(Event::Violation(violation)) if notes_violations => note(&violation_line(&violation)),
+                    _ => {}
                 }
                 continue;
             }

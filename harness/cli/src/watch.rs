@@ -116,6 +116,7 @@ impl ProgressDisplay {
                 }
                 self.redraw(event.at_ms);
             }
+            Some(Event::Violation(violation)) => self.log_line(event.at_ms, &violation_line(violation)),
             Some(Event::Progress(progress)) => self.on_progress(event.at_ms, progress),
             // The result does not mention telemetry, so this warning is shown in every format.
             Some(Event::Note(note)) if matches!(self.screen, Screen::Silent) && note.kind() == NoteKind::Telemetry => {
@@ -207,6 +208,13 @@ impl ProgressDisplay {
 /// Converts the name of an enum value to plain words.
 fn words(name: &str, prefix: &str) -> String {
     name.trim_start_matches(prefix).to_lowercase().replace('_', " ")
+}
+
+pub(crate) fn violation_line(violation: &wire::Violation) -> String {
+    format!(
+        "VIOLATION of {} in {}: {}",
+        violation.check, violation.system, violation.counterexample
+    )
 }
 
 fn fault_line(fault: &wire::FaultChanged) -> String {

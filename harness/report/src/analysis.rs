@@ -20,6 +20,7 @@ use firedrill_recovery::{Row, SystemRecovery};
 
 use crate::{
     budget::{BudgetResult, BudgetVerdict, evaluate_budgets},
+    failed_fast::{self, has_failed_fast},
     host::{Overload, excuse_lag},
     load::{LoadSummary, load_summary},
     repeated::{FaultDistribution, repeated},
@@ -140,8 +141,13 @@ impl RunAnalysis {
         let option = |name, value: &Option<String>| value.as_ref().map(|it| format!(" --{name} {}", quote(it)));
         let profile = option("profile", &plan.profile).unwrap_or_default();
         let system = option("system", &plan.on_system).unwrap_or_default();
+        let fail_fast = if has_failed_fast(&self.history) {
+            " --fail-fast"
+        } else {
+            ""
+        };
         format!(
-            "firedrill run {scenario}{profile}{system} --seed {} --backend {}",
+            "firedrill run {scenario}{profile}{system} --seed {} --backend {}{fail_fast}",
             plan.seed, plan.backend
         )
     }
@@ -215,6 +221,9 @@ pub fn analyze_history(mut history: History, torn: Option<&str>) -> RunAnalysis 
         (budget.verdict, budget.actual) = (BudgetVerdict::Unknown, recovery::Measurement::None);
         DRIVER_FAILED.clone_into(&mut budget.why);
     }
+    if has_failed_fast(&history) {
+        failed_fast::discard_unfinished(&mut findings, &mut recovery, &mut budgets);
+    }
     let repeated = repeated(&history, recovery.values().flat_map(|it| &it.rows));
     let mut analysis = RunAnalysis {
         history,
@@ -272,6 +281,15 @@ fn missing_checkers(history: &History) -> BTreeSet<&str> {
         .collect()
 }
 
+/// Returns the exit code and the reason for a violated check.
+pub(crate) fn violation(finding: &Finding) -> (Exit, String) {
+    let counterexample = finding.counterexample.as_deref().unwrap_or_default();
+    (
+        Exit::Violation,
+        format!("check {} is violated: {counterexample}", finding.name),
+    )
+}
+
 /// Sets the exit codes and the reasons why the run did not pass, in order of precedence. `overload` describes the
 /// host's overload, if there was one.
 fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Option<&str>) {
@@ -311,10 +329,7 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
     for finding in &analysis.findings {
         let (name, reason) = (finding.name, finding.reason.as_deref().unwrap_or_default());
         match finding.verdict {
-            Verdict::Fail => {
-                let counterexample = finding.counterexample.as_deref().unwrap_or_default();
-                failures.push((Exit::Violation, format!("check {name} is violated: {counterexample}")));
-            }
+            Verdict::Fail => failures.push(violation(finding)),
             Verdict::Unknown => {
                 failures.push((Exit::Inconclusive, format!("check {name} is inconclusive: {reason}")));
             }
@@ -352,9 +367,13 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
             BudgetVerdict::Pass => {}
         }
     }
+    let is_stopped = has_failed_fast(&analysis.history);
     if driver_failure(&analysis.history).is_some() {
         // The rest are its consequences.
         failures.truncate(causes);
+    } else if is_stopped {
+        failures.truncate(causes);
+        failures.extend(failed_fast::reasons(analysis));
     }
     let is_overloaded = overload.is_some();
     let rest = failures.split_off(independent_of_host.min(failures.len()));
@@ -393,6 +412,7 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
     // Only a hint: the run itself has probably used up the processors.
     if let Some(idle) = analysis.load.idle_processors.filter(|idle| *idle < SATURATED_BELOW)
         && !is_overloaded
+        && !is_stopped
         && matches!(analysis.exit(), Exit::Budget | Exit::Violation | Exit::Inconclusive)
     {
         analysis.blames_host = true;

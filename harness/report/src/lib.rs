@@ -13,6 +13,7 @@ mod csv;
 mod cut_over;
 mod errors;
 mod extension;
+mod failed_fast;
 mod fault_names;
 mod files;
 mod headline;

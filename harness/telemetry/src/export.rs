@@ -1,6 +1,7 @@
 //! Feeds a history to the exporters, live or afterwards.
 
 use std::{
+    collections::BTreeSet,
     io,
     sync::{Arc, Mutex, OnceLock},
     time::{Duration, SystemTime},
@@ -8,7 +9,7 @@ use std::{
 
 use firedrill_core::{
     base::{RunClock, lock},
-    history::{Event, Header, RecordedHistory, Recorder, Subscription},
+    history::{Event, Header, RecordedHistory, Recorder, Subscription, TraceIds},
 };
 use firedrill_otlp::{Health, SetupError, Signal};
 use firedrill_report::{
@@ -83,6 +84,9 @@ struct Signals {
     traces: OperationTraces,
     metrics: RunMetrics,
     output: Output,
+    ids: TraceIds,
+    /// The spans of the run's own trace that were produced before its end.
+    sent_early: BTreeSet<u64>,
 }
 
 impl Signals {
@@ -91,6 +95,8 @@ impl Signals {
             traces: OperationTraces::new(header),
             metrics: RunMetrics::new(header, origin, sender.map(MetricSender::meter)),
             output: Output::default(),
+            ids: TraceIds::of(header),
+            sent_early: BTreeSet::new(),
         }
     }
 
@@ -98,12 +104,19 @@ impl Signals {
         self.traces.on_event(event, &mut self.output);
         self.metrics.on_event(event, &self.output.finished);
         self.output.finished.clear();
+        if let Event::Violation(violation) = event {
+            let span = trace::violation_span(&self.ids, violation);
+            self.sent_early.insert(span.context.span);
+            self.output.spans.push(span);
+        }
     }
 
-    /// Records the results, and returns the run's own trace.
+    /// Records the results, and returns the rest of the run's own trace.
     fn on_end(&mut self, analysis: Option<&RunAnalysis>) -> Vec<Span> {
         self.metrics.on_end(analysis);
-        analysis.map(trace::run_trace).unwrap_or_default()
+        let mut spans = analysis.map(trace::run_trace).unwrap_or_default();
+        spans.retain(|span| !self.sent_early.contains(&span.context.span));
+        spans
     }
 }
 
@@ -310,5 +323,41 @@ async fn send_queued(sender: Arc<SpanSender>, mut queued: mpsc::Receiver<Span>, 
             }
         }
         problems.note(sender.send(batch).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_core::{
+        base::Nanos,
+        history::{Violation, synthetic::Script},
+    };
+
+    use super::*;
+
+    #[test]
+    fn violation_is_counted_and_traced_at_once_and_not_again() {
+        let script = Script::default();
+        let violation = Event::Violation(Violation {
+            at: Nanos::from_millis(5000),
+            system: "main".to_owned(),
+            check: "phantom".to_owned(),
+            text: "message 7 was never sent".to_owned(),
+        });
+        let mut signals = Signals::new(&script.header(), SystemTime::UNIX_EPOCH, None);
+        signals.on_event(&violation);
+        let span = signals.output.spans.pop().unwrap();
+        assert_eq!(span.name, "firedrill.violation phantom");
+        let scraped = endpoint::encode(vec![signals.metrics.series()]);
+        let counter = scraped.lines().find(|it| it.starts_with("firedrill_violations_total{"));
+        let counter = counter.expect(&scraped);
+        assert!(counter.contains("firedrill_check=\"phantom\""), "{counter}");
+        assert_eq!(counter.rsplit(' ').next().unwrap().parse(), Ok(1.0));
+
+        let analysis = analyze_events(script.header(), [script.events(), vec![violation]].concat(), None);
+        let whole = trace::run_trace(&analysis);
+        assert!(whole.contains(&span));
+        let rest = signals.on_end(Some(&analysis));
+        assert!(!rest.contains(&span) && rest.len() + 1 == whole.len());
     }
 }

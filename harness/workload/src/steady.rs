@@ -74,7 +74,8 @@ pub fn overdue(systems: &[SystemProgress]) -> impl Iterator<Item = String> {
 /// have.
 ///
 /// In addition to the conditions, every replica must have caught up, each system's sessions must have reconnected, no
-/// delivery may be overdue, and no class without a p99 condition may be much slower than before.
+/// delivery may be overdue, and no class without a p99 condition may be much slower than before. This covers the last
+/// second and the operations in flight, which the analysis cannot judge yet.
 #[must_use]
 pub fn unsettled(
     before: &[SystemProgress],
@@ -92,12 +93,6 @@ pub fn unsettled(
         if before.nodes_serving.len() > 1 {
             let missing = before.nodes_serving.difference(&now.nodes_serving);
             unsettled.extend(missing.map(|node| format!("node {node} of {name} is not serving again")));
-        }
-    }
-    for ((name, before), (_, now)) in before.iter().zip(now) {
-        let has = |progress: &Progress, class| progress.classes.get(&class).is_some_and(|it| it.p99_ms.is_some());
-        if has(before, Class::Deliver) && has(now, Class::Put) && !has(now, Class::Deliver) {
-            unsettled.push(format!("the consumer of {name} receives nothing"));
         }
     }
     let connected = |current: &Progress| usize::try_from(current.sessions_connected).unwrap_or(usize::MAX);

@@ -77,6 +77,14 @@ pub(super) fn event(event: LiveEvent, sequence: u64) -> wire::RunEvent {
             (fault.at, Event::Fault(changed))
         }
         LiveEvent::Operation(it) => (it.event.at, Event::Operation(operation_changed(it))),
+        LiveEvent::Violation(it) => {
+            let violation = wire::Violation {
+                check: it.check,
+                system: it.system,
+                counterexample: it.text,
+            };
+            (it.at, Event::Violation(violation))
+        }
         LiveEvent::Progress(tick) => (tick.at, Event::Progress(progress(&tick))),
         LiveEvent::Note {
             at,

@@ -27,7 +27,7 @@ pub(super) struct Options {
     /// Only attempts, acknowledgements, deliveries and reads of this item or message; reads list no other items
     #[arg(long = "item", value_name = "ID")]
     items: Vec<u64>,
-    /// Only events of this type, such as op, delivered, read, fault, process or observed
+    /// Only events of this type, such as op, delivered, read, fault, process, observed or violation
     #[arg(long = "type", value_name = "TYPE")]
     types: Vec<String>,
 }
@@ -183,6 +183,7 @@ impl<'a> Filter<'a> {
             Event::Session(_) => "session",
             Event::Harness(_) => "harness",
             Event::Host(_) => "host",
+            Event::Violation(_) => "violation",
             Event::Custom(custom) => {
                 let fields = to_json(custom);
                 self.visit_fields(&fields);

@@ -105,8 +105,8 @@ pub(super) async fn only_a_definite_failure_is_recorded_as_failed() -> Result {
     let read = async |ids: Vec<u64>| Ok(ids.into_iter().rev().filter(|id| *id == 3 || *id > 12).collect());
     let run = run_without_faults(store(&[]), in_memory(respond, read).timeout(secs(1))).await?;
     run.verdict()?;
-    let attempts = &run.analysis().history.systems["main"].attempts;
-    let outcomes = |id| Vec::from_iter(attempts.iter().filter(|it| it.id == id).map(|it| it.outcome));
+    let system = &run.analysis().history.systems["main"];
+    let outcomes = |id| Vec::from_iter(system.attempts().filter(|it| it.id == id).map(|it| it.outcome));
     assert_eq!(outcomes(1), [Outcome::Failed]);
     assert!((2..=12).all(|id| outcomes(id) == [Outcome::Unknown]), "{run}");
     assert_eq!(outcomes(13), [Outcome::Ok]);

@@ -6,6 +6,7 @@ mod benches;
 mod calibration;
 #[path = "../common/mod.rs"]
 mod common;
+mod fail_fast;
 mod fuzz_smoke;
 mod history;
 mod long_history;

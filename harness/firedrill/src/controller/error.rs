@@ -9,6 +9,8 @@ pub(super) enum Halt {
     Interrupted,
     /// Steady state was not reached, so there is no baseline.
     NotSteady,
+    /// The check with this name is violated, and the run is to fail fast.
+    Violated(String),
     /// A node was not ready within the start timeout.
     TimedOut(String),
     /// A driver crashed, stalled or broke the protocol.

@@ -15,14 +15,15 @@ use firedrill_backend::{
     sweep,
 };
 use firedrill_core::{
-    base::{Exit, Nanos, RunClock, boxed, spill, virtual_time},
-    history::{self, Event, HarnessEvent, HarnessKind, Header, HistoryBuilder, Phase, Recorder, RecorderLimits},
+    base::{Exit, Nanos, RunClock, boxed, virtual_time},
+    history::{self, HarnessKind, Header, Phase, Recorder, RecorderLimits},
 };
 use firedrill_report::{self as report, RunAnalysis};
 use firedrill_workload::StallWatch;
 use tokio::task::JoinSet;
 
 use super::{
+    analysis::{AnalysisError, LiveAnalysis},
     catch_panic::catch_panic,
     deployment::{Deployment, RunContext},
     error::Halt,
@@ -44,13 +45,15 @@ const SIMULATION_STACK_BYTES: usize = 8 << 20;
 type RunBody = for<'a> fn(&'a mut Run, &'a RunContext) -> RunFuture<'a>;
 pub(super) type RunFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Halt>> + Send + 'a>>;
 
-/// Why a file of the run directory could not be written.
+/// Why a file of the run directory could not be produced.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RunFileError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     History(#[from] history::HistoryError),
+    #[error(transparent)]
+    Analysis(#[from] AnalysisError),
     #[error(transparent)]
     Journal(#[from] JournalError),
     #[error(transparent)]
@@ -120,6 +123,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         driver,
         parent,
         keep_data,
+        fail_fast,
         ..
     } = launch;
     let clock = match plan.simulated {
@@ -156,7 +160,9 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
     let mut run = Run {
         plan,
         clock,
+        analysis: LiveAnalysis::new(recorder.clone()),
         recorder: recorder.clone(),
+        fail_fast,
         deployments: Vec::new(),
         channels,
         driver,
@@ -204,8 +210,9 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
     }
     #[cfg(feature = "otlp")]
     let exporter = run.exporter.take();
+    let analysis = run.analysis.clone();
     drop(run);
-    let (mut ended, _analysis) = match analyze(&dir, &recorder).await {
+    let (mut ended, _analysis) = match analyze(&dir, analysis).await {
         Ok((ended, analysis)) => (ended, Some(analysis)),
         Err(reason) => (failed(Exit::Internal, reason), None),
     };
@@ -285,8 +292,8 @@ fn create_files(dir: &Path, plan: &Plan, state: &StateDir) -> Result<(Recorder, 
 }
 
 impl Run {
-    /// Finalizes the plan: writes it to the run directory and the history header, and starts the telemetry export.
-    /// Idempotent.
+    /// Finalizes the plan: writes it to the run directory and the history header, and starts the analysis and the
+    /// telemetry export. Idempotent.
     pub(super) fn freeze(&mut self, context: &RunContext) -> Result<(), RunFileError> {
         if self.recorder.header().is_some() {
             return Ok(());
@@ -294,11 +301,13 @@ impl Run {
         let resolved = context.dir.join("scenario.resolved.yaml");
         std::fs::write(&resolved, plan::to_yaml(&self.plan)?)
             .map_err(|source| RunFileError::Write { path: resolved, source })?;
-        self.recorder.begin(Header {
+        let header = Header {
             run_id: context.journal.run().to_owned(),
             traceparent: self.parent.map(|parent| parent.to_string()),
             ..header(&self.plan, context.origin)?
-        })?;
+        };
+        self.recorder.begin(header.clone())?;
+        self.analysis.start(header, self.clock)?;
         // The spans of a simulated run would lie in the future.
         #[cfg(feature = "otlp")]
         if !self.clock.is_virtual() {
@@ -342,7 +351,7 @@ impl Run {
             _ => self.check_drivers().and(result),
         };
         match &result {
-            Ok(()) | Err(Halt::NotSteady) => {}
+            Ok(()) | Err(Halt::NotSteady | Halt::Violated(_)) => {}
             Err(Halt::Driver(reason)) => self.note(HarnessKind::DriverFailed, reason),
             Err(Halt::Interrupted) => self.note(HarnessKind::Interrupted, "stop requested; healing"),
             Err(Halt::TimedOut(reason)) => self.note(HarnessKind::TimedOut, reason),
@@ -390,36 +399,17 @@ impl Run {
     }
 }
 
-/// Analyzes the history and writes the reports to the run directory.
-async fn analyze(dir: &Path, recorder: &Recorder) -> Result<(RunOutcome, RunAnalysis), String> {
-    let (recorder, dir) = (recorder.clone(), dir.to_owned());
-    let work = move || {
-        let result = conclude(&recorder, &dir);
-        // The thread returns to the pool.
-        spill::set_active(false);
-        result
-    };
-    match tokio::task::spawn_blocking(work).await {
+/// Finishes the history and its analysis, and writes the reports to the run directory.
+async fn analyze(dir: &Path, analysis: LiveAnalysis) -> Result<(RunOutcome, RunAnalysis), String> {
+    let dir = dir.to_owned();
+    match tokio::task::spawn_blocking(move || conclude(&analysis, &dir)).await {
         Ok(result) => result.map_err(|error| error.to_string()),
         Err(error) => Err(format!("analysis failed: {error}")),
     }
 }
 
-fn conclude(recorder: &Recorder, dir: &Path) -> Result<(RunOutcome, RunAnalysis), RunFileError> {
-    let unfinished = recorder.finish().err();
-    let mut history = HistoryBuilder::spilling_to(dir);
-    recorder.replay(&mut |event| history.add(event));
-    // The unwritten events are still in memory. Analyze them, and record that the file is incomplete.
-    if let Some(error) = unfinished {
-        history.add(Event::Harness(HarnessEvent {
-            at: history.ended(),
-            kind: HarnessKind::Failure,
-            text: format!(
-                "failed to finish the history file, so `firedrill check` will give a different result: {error}"
-            ),
-        }));
-    }
-    let analysis = report::analyze_history(history.build(recorder.header().cloned().unwrap_or_default()), None);
+fn conclude(analysis: &LiveAnalysis, dir: &Path) -> Result<(RunOutcome, RunAnalysis), RunFileError> {
+    let analysis = analysis.finish()?;
     report::write_all(&analysis, dir)?;
     let document = report::document(&analysis);
     let outcome = RunOutcome {

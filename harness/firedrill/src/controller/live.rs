@@ -7,7 +7,7 @@ use firedrill_core::{
     base::{Nanos, boxed},
     history::{
         self, Event, FaultChange, FaultEvent, HarnessKind, MigrationChange, MigrationEvent, PhaseEvent, ProgressCounts,
-        Recorder,
+        Recorder, Violation,
     },
 };
 use firedrill_recovery::{ALL_CLIENTS, Row};
@@ -27,6 +27,8 @@ pub enum LiveEvent {
     Fault(FaultEvent),
     /// An admin operation changed state.
     Operation(OperationUpdate),
+    /// A check is violated. Sent once per check and system, for the checks that need not wait for the end of the run.
+    Violation(Violation),
     /// Workload progress. A slow watcher skips older updates.
     Progress(Tick),
     /// A message from the harness.
@@ -246,6 +248,7 @@ impl EventMapper {
                 Some(LiveEvent::Fault(FaultEvent { at, ..event.clone() }))
             }
             Event::Migration(event) => Some(LiveEvent::Operation(self.operation_update(event))),
+            Event::Violation(violation) => Some(LiveEvent::Violation(violation.clone())),
             Event::Harness(event) => Some(LiveEvent::Note {
                 at: event.at,
                 text: event.text.clone(),

@@ -4,15 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::{Expr, Nanos, RunClock, boxed},
-    history::{Event, HarnessKind, HistoryBuilder, Phase, PhaseEvent, Recorder},
+    history::{Event, HarnessKind, Phase, Recorder},
 };
-use firedrill_recovery as recovery;
 use firedrill_recovery::{Measurement, Row};
 use firedrill_report::RecoveryReported;
 use firedrill_workload::{WorkloadStats, steady};
 use tokio::task::JoinSet;
 
 use super::{
+    analysis::RecoveryQuery,
     deployment::{Deployment, RunContext},
     error::{Halt, RunError},
     requests::{Action, Command, ManualDriver, RecoveryStatus, Reply},
@@ -20,11 +20,8 @@ use super::{
     view::cluster_view,
 };
 
-/// Maximum number of concurrent waits for recovery. Each analyzes its own copy of the history.
+/// Maximum number of concurrent waits for recovery.
 const WATCHES_MAX: usize = 16;
-
-/// Interval between history analyses once the live statistics indicate recovery.
-const ANALYSIS_INTERVAL: Duration = Duration::from_millis(500);
 
 const NO_BASELINE: &str =
     "steady state provides the baseline and has not been confirmed; call `steady()` or WaitForSteadyState first";
@@ -137,7 +134,7 @@ impl Run {
                 Some(command) = self.channels.commands.recv() => self.serve(command),
                 () = self.clock.sleep(TICK) => self.publish_if_due(),
             }
-            self.check_drivers()?;
+            self.check_halt()?;
         }
     }
 
@@ -200,7 +197,7 @@ impl Run {
                 () = self.clock.sleep(TICK) => {}
             }
             self.publish_if_due();
-            self.check_drivers()?;
+            self.check_halt()?;
         };
         if !disturbed {
             self.enter(Phase::Disturb);
@@ -212,7 +209,7 @@ impl Run {
 
 /// Polls for the workload's recovery from one fault.
 struct RecoveryWatch {
-    fault: String,
+    query: RecoveryQuery,
     clock: RunClock,
     pub(super) recorder: Recorder,
     stats: Vec<(String, WorkloadStats)>,
@@ -224,7 +221,7 @@ impl RecoveryWatch {
     pub(super) fn new(run: &Run, fault: String) -> Self {
         let deployments = run.deployments.iter();
         Self {
-            fault,
+            query: RecoveryQuery::new(run, fault),
             clock: run.clock,
             recorder: run.recorder.clone(),
             stats: deployments
@@ -235,14 +232,11 @@ impl RecoveryWatch {
         }
     }
 
-    /// Uses the cheap live statistics to decide when to analyze the history, which is authoritative.
-    async fn wait(self, timeout: Duration) -> Result<RecoveryStatus, RunError> {
-        // The newest messages may still be on their way, so the analysis leaves them out.
-        let in_transit = self.stats.iter().filter_map(|(_, it)| it.delivery_limit()).max();
-        let hold = self.hold + in_transit.unwrap_or_default();
+    /// Uses the cheap live statistics to decide when to ask the analysis, which is authoritative.
+    async fn wait(mut self, timeout: Duration) -> Result<RecoveryStatus, RunError> {
+        let hold = self.hold + self.query.in_transit.unwrap_or_default();
         let deadline = self.clock.now().plus(timeout + hold + steady::WINDOW);
         let mut since: Option<Nanos> = None;
-        let mut last_analysis: Option<Nanos> = None;
         loop {
             self.clock.sleep(TICK).await;
             let now = self.clock.now();
@@ -255,45 +249,24 @@ impl RecoveryWatch {
                 steady::unmet(&progress, &self.require).is_empty() && steady::overdue(&progress).count() == 0;
             since = since.or(Some(now)).filter(|_| is_steady);
             let held = since.is_some_and(|since| now.since(since) >= hold);
-            let due = last_analysis.is_none_or(|last_analysis| now.since(last_analysis) >= ANALYSIS_INTERVAL);
             let timed_out = now > deadline;
-            let should_analyze = held && due;
-            if !timed_out && !should_analyze {
+            let should_ask = held && self.query.is_due(now);
+            if !timed_out && !should_ask {
                 continue;
             }
-            last_analysis = Some(now);
-            let (recorder, fault) = (self.recorder.clone(), self.fault.clone());
-            let until = in_transit.map(|time| now.minus(time));
-            let status = tokio::task::spawn_blocking(move || recovery_so_far(&recorder, &fault, until)).await;
-            let mut status = status
-                .map_err(|error| RunError::Failure(format!("failed to compute the recovery metrics: {error}")))?;
+            let rows = self.query.rows().await;
+            let rows = rows.map_err(|error| RunError::Failure(error.to_string()))?;
+            let is_back = |row: &Row| matches!(row.time_to_recover_ms, Measurement::Value { .. } | Measurement::None);
             // Operations that still hang are in the live statistics, but not yet in the history.
-            status.recovered &= since.is_some();
-            if status.recovered || timed_out {
+            let recovered = since.is_some() && !rows.is_empty() && rows.iter().all(is_back);
+            if recovered || timed_out {
                 // The final analysis checks these against its own.
-                for row in &status.rows {
-                    let reported = RecoveryReported::new(now, row, status.recovered);
+                for row in &rows {
+                    let reported = RecoveryReported::new(now, row, recovered);
                     self.recorder.record(Event::custom(reported));
                 }
-                return Ok(status);
+                return Ok(RecoveryStatus { recovered, rows });
             }
         }
-    }
-}
-
-/// Computes a fault's metrics from the history so far, as the final analysis would if the workload had stopped at
-/// `until`, or else now.
-fn recovery_so_far(recorder: &Recorder, fault: &str, until: Option<Nanos>) -> RecoveryStatus {
-    let mut history = HistoryBuilder::default();
-    recorder.replay(&mut |event| history.add(event));
-    if let Some(until) = until {
-        history.add(Event::Phase(PhaseEvent::new(until, Phase::Drain)));
-    }
-    let history = history.build(recorder.header().cloned().unwrap_or_default());
-    let rows = recovery::rows_of(&history, fault, recovery::rows(&history));
-    let recovered = |row: &Row| matches!(row.time_to_recover_ms, Measurement::Value { .. } | Measurement::None);
-    RecoveryStatus {
-        recovered: !rows.is_empty() && rows.iter().all(recovered),
-        rows,
     }
 }

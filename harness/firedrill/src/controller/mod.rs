@@ -2,7 +2,8 @@
 //! checks.
 //!
 //! - `runs`: the registry of runs and its API.
-//! - `lifecycle`: setup, cleanup and analysis of one run.
+//! - `lifecycle`: setup, cleanup and reports of one run.
+//! - `analysis`: checks and measures it as it goes.
 //! - `run`: the state of a run in progress; `requests`: what callers can ask of it; `error`: how either fails.
 //! - `sequence`: the phases of a run.
 //! - `steps`: the fault schedule.
@@ -16,6 +17,7 @@
 //! - `run_dir`: output directories; `artifacts`: the files in them that callers may download.
 //! - `catch_panic`: turns a panic into an error, so that cleanup still runs.
 
+mod analysis;
 mod artifacts;
 mod catch_panic;
 mod cluster;

@@ -16,6 +16,7 @@ use tokio::{
 };
 
 use super::{
+    analysis::LiveAnalysis,
     deployment::Deployment,
     error::{Halt, RunError},
     live::{Feed, RunOutcome, Tick},
@@ -50,6 +51,8 @@ pub(super) struct Launch {
     pub(super) parent: Option<TraceContext>,
     /// Whether the nodes' directories are kept even if the run passes.
     pub(super) keep_data: bool,
+    /// Whether the first violation ends the steps and the load.
+    pub(super) fail_fast: bool,
 }
 
 /// The channels through which a run's owner watches, commands and stops it.
@@ -85,6 +88,7 @@ impl Launch {
             commands: inbox,
             driver: None,
             keep_data: false,
+            fail_fast: false,
             parent: std::env::var("TRACEPARENT")
                 .ok()
                 .and_then(|it| TraceContext::parse(&it)),
@@ -120,6 +124,10 @@ pub(super) struct Run {
     pub(super) plan: Plan,
     pub(super) clock: RunClock,
     pub(super) recorder: Recorder,
+    /// Runs once the header is written.
+    pub(super) analysis: LiveAnalysis,
+    /// Whether the first violation ends the steps and the load.
+    pub(super) fail_fast: bool,
     pub(super) deployments: Vec<Deployment>,
     pub(super) channels: RunChannels,
     /// Set if test code drives the run. Taken when the sequence starts.
@@ -179,6 +187,12 @@ impl Run {
         failure.map_or(Ok(()), |failure| Err(Halt::Driver(failure)))
     }
 
+    /// Fails if the load must not go on: a driver or the analysis has failed, or the run is to fail fast.
+    pub(super) fn check_halt(&self) -> Result<(), Halt> {
+        self.check_drivers()?;
+        self.analysis.check(self.fail_fast)
+    }
+
     /// Waits for one tick while serving commands and publishing progress.
     pub(super) async fn tick(&mut self) -> Result<(), Halt> {
         let until = self.clock.now().plus(TICK);
@@ -197,7 +211,7 @@ impl Run {
             self.serve(command);
         }
         self.publish_if_due();
-        self.check_drivers()
+        self.check_halt()
     }
 
     pub(super) fn publish_if_due(&mut self) {

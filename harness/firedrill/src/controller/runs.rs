@@ -53,6 +53,8 @@ pub struct StartRequest {
     pub parent: Option<TraceContext>,
     /// Whether to keep the nodes' directories even if the run passes.
     pub keep_data: bool,
+    /// Whether the first violation ends the steps and the load. The run then heals, reads back and fails.
+    pub fail_fast: bool,
     /// The Kubernetes namespace of `pods` that name none.
     pub namespace: Option<String>,
 }
@@ -140,8 +142,14 @@ impl Controller {
     /// existed for `lease`.
     ///
     /// # Errors
-    /// Same as [`Controller::start`].
+    /// Same as [`Controller::start`]. Also fails if `fail_fast` is set.
     pub fn start_cluster(&self, request: StartRequest, lease: Duration) -> Result<RunInfo, RunError> {
+        if request.fail_fast {
+            return Err(RunError::InvalidArgument(
+                "`fail_fast` does not apply to a cluster, which its caller ends; watch its events for a violation"
+                    .to_owned(),
+            ));
+        }
         let mut plan = self.plan(&request, Driver::Caller)?;
         handle::check_real_time(&plan)?;
         // The scenario alone does not reproduce the run.
@@ -227,6 +235,7 @@ impl Controller {
         let (mut launch, controls) = Launch::prepare(plan, request.dir)?;
         launch.parent = request.parent.or(launch.parent);
         launch.keep_data = request.keep_data;
+        launch.fail_fast = request.fail_fast;
         let entry = Entry {
             scenario,
             cluster: spawn(launch, &controls),

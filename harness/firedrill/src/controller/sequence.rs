@@ -6,9 +6,10 @@ use firedrill_core::{
     base::Nanos,
     history::{HarnessKind, Phase},
 };
+use firedrill_recovery::{Measurement, RUN, Row};
 use firedrill_workload::steady;
 
-use super::{deployment::Deployment, error::Halt, run::Run, steps::StepRunner};
+use super::{analysis::RecoveryQuery, deployment::Deployment, error::Halt, run::Run, steps::StepRunner};
 
 /// The drain is awaited in slices of this length, so that progress can be published in between.
 const DRAIN_SLICE: Duration = Duration::from_millis(500);
@@ -21,13 +22,29 @@ pub(super) async fn sequence(run: &mut Run) -> Result<(), Halt> {
 
     run.enter(Phase::WarmUp);
     run.start_load().await?;
+    match under_load(run).await {
+        Err(Halt::Violated(check)) => {
+            let text = format!("the run was stopped early because check {check} is violated");
+            run.note(HarnessKind::FailedFast, text);
+            run.heal_all().await;
+        }
+        other => other?,
+    }
+
+    run.enter(Phase::Drain);
+    run.drain().await?;
+    run.verify().await
+}
+
+/// Runs the phases in which the load is on. These are the ones that a violation can cut short.
+async fn under_load(run: &mut Run) -> Result<(), Halt> {
     let steady = run.await_steady().await?;
 
     run.enter(Phase::Disturb);
     StepRunner::new(run).run_all().await?;
 
-    run.end_load(&steady).await?;
-    run.verify().await
+    run.enter(Phase::Settle);
+    run.settle(&steady).await
 }
 
 impl Run {
@@ -141,7 +158,8 @@ impl Run {
         }
     }
 
-    /// Keeps the workload running after the last heal until it is steady again or the settle timeout expires. Lagging
+    /// Keeps the workload running after the last heal until the analysis finds it recovered, or the settle timeout
+    /// expires. The analysis is asked only once the workload is steady, since it cannot see operations in flight. Lagging
     /// replicas and disconnected sessions count as not steady, even if the connected clients succeed.
     async fn settle(&mut self, before: &[steady::SystemProgress]) -> Result<(), Halt> {
         // Removed nodes do not serve again.
@@ -155,12 +173,12 @@ impl Run {
         let settle = self.plan.settle;
         let hold = settle.stable_for.get();
         let deadline = self.clock.now().plus(settle.timeout.get());
-        let began = self.clock.now();
+        let mut query = RecoveryQuery::new(self, RUN.to_owned());
         let mut since: Option<Nanos> = None;
         loop {
             self.tick().await?;
             let now = self.clock.now();
-            let unsettled = steady::unsettled(
+            let mut unsettled = steady::unsettled(
                 before,
                 &self.progress_by_system(),
                 &self.plan.steady_state.require,
@@ -173,8 +191,12 @@ impl Run {
             };
             // Twice the hold: the metrics need one full window, and its first second still overlaps the rolling window.
             let held = since.is_some_and(|since| now.since(since) >= hold * 2);
-            if held && now.since(began) >= hold * 2 {
-                return Ok(());
+            if held && (query.is_due(now) || now > deadline) {
+                let rows = self.channels.unless_stopped(async { Ok(query.rows().await?) }).await?;
+                unsettled.extend(rows.iter().filter_map(describe_unrecovered));
+                if unsettled.is_empty() {
+                    return Ok(());
+                }
             }
             if now > deadline {
                 let reason = match unsettled.is_empty() {
@@ -274,4 +296,11 @@ impl Run {
         }
         Ok(())
     }
+}
+
+/// Describes a class that is still outside its baseline. One that cannot be measured is not worth waiting for.
+fn describe_unrecovered(row: &Row) -> Option<String> {
+    let times = [row.time_to_recover_ms, row.time_to_recover_after_heal_ms];
+    let describe = || format!("{} of {} has not returned to its baseline", row.class, row.system);
+    times.contains(&Measurement::Never).then(describe)
 }

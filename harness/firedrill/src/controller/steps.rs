@@ -77,7 +77,8 @@ impl<'a> StepRunner<'a> {
         }
     }
 
-    /// Executes all steps and returns once every fault is healed.
+    /// Executes all steps and returns once every fault is healed. After a violation that halts the run, it returns once
+    /// no step is in progress.
     pub(super) async fn run_all(mut self) -> Result<(), Halt> {
         loop {
             self.begin_due()?;
@@ -94,10 +95,30 @@ impl<'a> StepRunner<'a> {
                 () = self.run.clock.sleep_until(until) => {}
             }
             self.run.publish_if_due();
-            self.run.check_drivers()?;
+            let halt = self.run.check_halt();
+            if let Err(Halt::Violated(_)) = halt {
+                self.cut_short().await?;
+            }
+            halt?;
         }
         // Faults without a scheduled heal last until this point.
         self.run.heal_all().await;
+        Ok(())
+    }
+
+    /// Ends the injections and heals in progress. Dropping one halfway could leave a node down for the final read.
+    async fn cut_short(&mut self) -> Result<(), Halt> {
+        while !self.tasks.is_empty() {
+            // Repeated, because a step that is still resolving its targets cannot be healed yet.
+            self.run.heal_all().await;
+            tokio::select! {
+                biased;
+                () = stopped(&mut self.run.channels.stopped) => return Err(Halt::Interrupted),
+                // The history has its outcome.
+                Some(done) = self.tasks.join_next() => drop(done?),
+                () = self.run.clock.sleep(TICK) => {}
+            }
+        }
         Ok(())
     }
 

@@ -117,6 +117,27 @@ async fn failed_cleanup_after_panic_reports_dirty_host() {
     assert_eq!(document(dir.path())["exit_code"], 8);
 }
 
+/// Makes the analysis panic, and then waits as a phase would.
+fn breaks_the_analysis<'a>(run: &'a mut Run, _: &'a RunContext) -> RunFuture<'a> {
+    Box::pin(async {
+        run.analysis.read(|_| panic!("on purpose")).unwrap_err();
+        loop {
+            run.tick().await?;
+        }
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn panic_in_the_analysis_ends_the_run_as_an_internal_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let ended = ended(dir.path(), breaks_the_analysis).await;
+    assert_eq!(ended.reasons, ["the analysis panicked: on purpose"]);
+    assert_eq!(ended.exit_code, 1);
+    assert_eq!(StateDir::at(&dir.path().join("state")).pointers().unwrap(), []);
+    let checked = firedrill_report::analyze(&dir.path().join("run")).unwrap();
+    assert_eq!((checked.exit().code(), checked.torn), (1, None));
+}
+
 fn is_stopped<'a>(_: &'a mut Run, _: &'a RunContext) -> RunFuture<'a> {
     Box::pin(async { Err(Halt::Interrupted) })
 }

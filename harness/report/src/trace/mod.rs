@@ -7,7 +7,7 @@ use firedrill_core::{
     history::{Header, TraceContext},
 };
 
-pub use run::run_trace;
+pub use run::{run_trace, violation_span};
 
 use crate::RenderError;
 

@@ -8,7 +8,8 @@ use firedrill_core::{
         expr::{METRICS, Scope, Unit},
     },
     history::{
-        Class, FaultOutcome, FaultWindow, History, Migration, MigrationEnd, ProcessChange, SystemView, phase_name,
+        Class, FaultOutcome, FaultWindow, History, Migration, MigrationEnd, ProcessChange, SystemView, TraceIds,
+        Violation, phase_name,
     },
 };
 use firedrill_recovery::{ALL_CLIENTS, Measurement, Outage, RUN, Row};
@@ -21,7 +22,7 @@ const ONSET_MARGIN: Duration = Duration::from_millis(250);
 /// Maximum number of phase spans per migration.
 const MIGRATION_PHASES_MAX: usize = 128;
 
-/// Returns the spans of the run's own trace: phases, faults, migrations and outages, and last the root.
+/// Returns the spans of the run's own trace: phases, faults, migrations, outages and violations, and last the root.
 #[must_use]
 pub fn run_trace(analysis: &RunAnalysis) -> Vec<Span> {
     let history = &analysis.history;
@@ -38,8 +39,36 @@ pub fn run_trace(analysis: &RunAnalysis) -> Vec<Span> {
             spans.extend(outages.iter().map(|it| outage(analysis, system, *class, it)));
         }
     }
+    spans.extend(
+        history
+            .violations
+            .iter()
+            .map(|it| violation_span(&history.trace_ids, it)),
+    );
     spans.push(root(analysis));
     spans
+}
+
+/// Returns the span of a violation, which is an instant. It needs no analysis, so it can be sent during the run.
+#[must_use]
+pub fn violation_span(ids: &TraceIds, violation: &Violation) -> Span {
+    let Violation {
+        at,
+        system,
+        check,
+        text,
+    } = violation;
+    let (context, parent) = (ids.span(&format!("violation {system} {check}")), ids.span("run").span);
+    let mut span = Span::new(
+        context,
+        Some(parent),
+        format!("firedrill.violation {check}"),
+        (*at, *at),
+    );
+    span.set("firedrill.system", system);
+    span.set("firedrill.check", check);
+    span.fail("violation", text);
+    span
 }
 
 fn child(history: &History, parent: &str, key: &str, name: String, window: (Nanos, Nanos)) -> Span {

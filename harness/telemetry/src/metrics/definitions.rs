@@ -76,6 +76,8 @@ metrics! {
         "1 while the fault, or one of its bursts, is in effect, and 0 afterwards.";
     FAULT_START: Gauge "firedrill.fault.start_time" "s" [SYSTEM, FAULT, FAULT_KIND, TARGETS]
         "The Unix time at which the fault first took effect.";
+    VIOLATIONS: Counter "firedrill.violations" "{violation}" [SYSTEM, "firedrill.check"]
+        "Checks found violated during the run, each counted once per system. Checks that need the end of the run are not included.";
     MIGRATION_PROGRESS: Gauge "firedrill.migration.progress" "1" [SYSTEM, FAULT]
         "The completed share of a migration, if its total is known, and 1 once it has completed.";
     MIGRATION_DATA: Gauge "firedrill.migration.transferred" "By" [SYSTEM, FAULT]

@@ -102,6 +102,10 @@ impl RunMetrics {
             Event::Phase(event) => return self.enter(Some(phase_name(event.phase))),
             Event::Fault(event) => return self.on_fault(event),
             Event::Migration(event) => return self.on_migration(event),
+            Event::Violation(violation) => {
+                let series = self.registry.get(&VIOLATIONS, &[&violation.system, &violation.check]);
+                return series.iter().for_each(|it| it.add(1));
+            }
             _ => return,
         };
         for operation in finished {

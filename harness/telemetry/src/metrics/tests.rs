@@ -53,10 +53,9 @@ fn totals_and_recovery_time_equal_the_analysis() {
     assert_eq!(sends("\"failed\""), float(analysis.load.failed));
     assert_eq!(sends("\"ok\""), float(analysis.load.ok));
     let deliveries = sum(&text, "firedrill_operation_duration_seconds_count", &["\"deliver\""]);
-    assert_eq!(
-        deliveries,
-        Some(float(analysis.history.systems["main"].delivered.len() as u64))
-    );
+    let events = outage(6200).events();
+    let delivered = events.iter().filter(|it| matches!(it, Event::Delivered(_)));
+    assert_eq!(deliveries, Some(float(delivered.count() as u64)));
     let row = analysis
         .rows()
         .find(|row| row.is_summary() && row.class == "send")
