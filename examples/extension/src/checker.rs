@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use firedrill::{
-    check::{CheckAccumulator, Checker},
-    history::{History, SystemView},
+    check::{CheckAccumulator, Checker, Monitor},
+    history::{History, Input, Subject, SystemView},
 };
 
 firedrill::check::register_checker!(PositionReuse);
@@ -20,20 +20,30 @@ impl Checker for PositionReuse {
         "no two items are acknowledged at the same position of a log"
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        tally.if_not_exercised("no acknowledgement reported a position");
+    fn monitor(&self) -> Option<Monitor> {
         let mut owners = BTreeMap::new();
-        for item in system.items.values() {
-            let (id, log) = (item.item, &item.log);
-            for &(position, at) in &item.positions {
-                tally.add_assertions(1);
-                let owner = *owners.entry((log, position)).or_insert(id);
-                if owner != id {
-                    tally.violated(at, || {
-                        format!("items {owner} and {id} were both acknowledged at {log}/{position}")
-                    });
-                }
+        Some(Box::new(move |input, _, _, tally| {
+            let Input::Attempt { event, .. } = input else { return };
+            let Subject::Item {
+                item,
+                log,
+                position: Some(position),
+                ..
+            } = &event.subject
+            else {
+                return;
+            };
+            tally.add_assertions(1);
+            let owner = *owners.entry((log.clone(), *position)).or_insert(*item);
+            if owner != *item {
+                tally.violated(event.done, || {
+                    format!("items {owner} and {item} were both acknowledged at {log}/{position}")
+                });
             }
-        }
+        }))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no acknowledgement reported a position");
     }
 }

@@ -4,17 +4,21 @@ use firedrill_core::history::SystemView;
 
 use crate::{Finding, Requirement, Verdict};
 
+/// Returns why a check with this requirement does not apply to the system, if it does not.
+pub(crate) fn excuse(system: &SystemView, requires: Option<Requirement>) -> Option<&'static str> {
+    let guarantee = system.guarantee?;
+    match requires? {
+        Requirement::ExactlyOnce => (!guarantee.exactly_once).then_some("the guarantee is `at_least_once`"),
+        Requirement::Order => (!guarantee.ordered).then_some("the guarantee does not include `ordered`"),
+        Requirement::Cursors => Some("a driver's consumer has no cursor"),
+    }
+}
+
 /// Turns the finding of a check that does not apply into `not-exercised`. The count of violations is kept, so that
 /// reports can show what the guarantee allowed.
 pub(crate) fn apply(system: &SystemView, requires: Option<Requirement>, finding: Finding) -> Finding {
-    let Some(guarantee) = system.guarantee else {
+    let Some(why) = excuse(system, requires) else {
         return finding;
-    };
-    let why = match requires {
-        Some(Requirement::ExactlyOnce) if !guarantee.exactly_once => "the guarantee is `at_least_once`",
-        Some(Requirement::Order) if !guarantee.ordered => "the guarantee does not include `ordered`",
-        Some(Requirement::Cursors) => "a driver's consumer has no cursor",
-        _ => return finding,
     };
     let reason = match finding.violated {
         0 => why.to_owned(),

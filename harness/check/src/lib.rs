@@ -25,12 +25,12 @@
 
 mod availability;
 mod checker;
+mod checks;
 mod cluster;
 mod delivery;
 pub mod describe;
 mod durability;
 mod guarantee;
-mod item_table;
 mod ordering;
 mod registry;
 #[cfg(any(test, feature = "testing"))]
@@ -40,12 +40,12 @@ pub mod testing;
 mod tests;
 mod validity;
 
-pub use checker::{CheckAccumulator, Checker, Finding, Policy, Requirement, Verdict};
+pub use checker::{CheckAccumulator, Checker, Finding, Monitor, Policy, Requirement, Verdict};
+pub use checks::{Checks, Violated, evaluate};
 pub use durability::{
     delivery_status::{DeliveryIndex, DeliveryStatus},
     lost_acked::{DataLoss, LostAcked, lost_writes},
-    sightings::{Sighting, all as sightings},
 };
 #[doc(hidden)]
 pub use firedrill_core::registry::inventory;
-pub use registry::{Registered, all, checker_named, evaluate, registered_names};
+pub use registry::{Registered, all, checker_named, registered_names};

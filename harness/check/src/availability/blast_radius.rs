@@ -76,8 +76,7 @@ impl Checker for BlastRadius {
         };
         tally.if_not_exercised("every shard with enough operations was affected by a fault");
         let mut bystanders: BTreeMap<(&str, &str), LossCounts> = BTreeMap::new();
-        for operation in user_operations(system).filter(|it| it.intended >= steady && it.intended < history.load_end())
-        {
+        for operation in system.operations_in(steady..history.load_end()).filter(is_by_user) {
             let groups = system.session_groups.get(&operation.session);
             let mut groups = groups.into_iter().flatten();
             let unknown = operation.shard.is_empty() && !affected.shards.is_empty();
@@ -88,7 +87,7 @@ impl Checker for BlastRadius {
                 continue;
             }
             let clients = groups.next().map_or("", String::as_str);
-            let counts = bystanders.entry((&operation.shard, clients)).or_default();
+            let counts = bystanders.entry((operation.shard, clients)).or_default();
             let lost = operation.outcome != Outcome::Ok;
             let count = if operation.intended < first_fault {
                 &mut counts.before
@@ -140,12 +139,10 @@ impl LossCounts {
     }
 }
 
-/// Returns the user-initiated operations. Excludes setup, automatic device operations, and probes, which do not retry.
-fn user_operations(system: &SystemView) -> impl Iterator<Item = &LogicalOp> {
-    system
-        .operations
-        .iter()
-        .filter(|it| it.class.is_load(it.session) && !it.probe && it.outcome != Outcome::Shed)
+/// Returns whether a user initiated the operation. Excludes setup, automatic device operations, and probes, which do not
+/// retry.
+fn is_by_user(it: &LogicalOp<'_>) -> bool {
+    it.class.is_load(it.session) && !it.probe && it.outcome != Outcome::Shed
 }
 
 /// Returns the shards and clients affected by the faults, or `Err` with a fault that affected all clients.

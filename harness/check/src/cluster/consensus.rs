@@ -4,18 +4,21 @@
 //!
 //! The result is inconclusive if the replicas report no digests at a common index after the load.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use firedrill_core::{
-    base::Nanos,
-    history::{History, Observed, Phase, ProcessChange, SystemView},
+    base::{LookupMap, Nanos},
+    history::{GroupStatus, History, Input, Observed, Phase, ProcessChange, SystemView},
 };
 
 use crate::{
-    CheckAccumulator, Checker,
+    CheckAccumulator, Checker, Monitor,
     cluster::{group_reports, ownership},
     describe,
 };
+
+/// More status requests than this are never in flight to one node.
+const OVERLAP_MAX: usize = 32;
 
 pub(crate) struct Consensus;
 
@@ -28,36 +31,126 @@ impl Checker for Consensus {
         "each term has one leader, commit indexes never decrease, and replicas agree"
     }
 
+    fn monitor(&self) -> Option<Monitor> {
+        let mut groups: LookupMap<String, GroupReports> = LookupMap::default();
+        Some(Box::new(move |input, history, system, tally| {
+            let Input::Observed(observed) = input else { return };
+            for group in observed.groups().iter().filter(|it| !it.term_inferred) {
+                let known = groups.entry(group.group.clone()).or_default();
+                let incarnation = incarnation(&history.restores(system), observed.at);
+                known.check_one_leader_per_term(incarnation, observed, group, tally);
+                known.check_commit_monotonic(history, system, observed, group, tally);
+                known.check_digests_match(observed, group, tally);
+            }
+        }))
+    }
+
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no node reported its term");
-        check_one_leader_per_term(history, system, tally);
-        check_commit_monotonic(history, system, tally);
         check_final_commit(history, system, tally);
-        check_digests_match(system, tally);
         check_all_replicas_compared(history, system, tally);
     }
 }
 
-/// Checks that each term has one leader. A restore reuses terms from the backup, so each incarnation is checked
-/// separately.
-fn check_one_leader_per_term(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-    let restores = history.restores(system);
-    let mut leaders: BTreeMap<(usize, &str, u64), (&str, Nanos)> = BTreeMap::new();
-    for (observed, group) in group_reports(system).filter(|(_, g)| g.leader) {
+/// What the nodes have reported about one replica group.
+#[derive(Default)]
+struct GroupReports {
+    /// The first leader of each incarnation and term, and when it reported that.
+    leaders: BTreeMap<(usize, u64), (String, Nanos)>,
+    /// The time and commit index of each node's latest reports.
+    commits: BTreeMap<String, VecDeque<(Nanos, u64)>>,
+    /// The first digest at each applied index, with its node.
+    digests: BTreeMap<u64, (u64, String)>,
+}
+
+impl GroupReports {
+    /// Checks that each term has one leader. A restore reuses terms from the backup, so each incarnation is checked
+    /// separately.
+    fn check_one_leader_per_term(
+        &mut self,
+        incarnation: usize,
+        observed: &Observed,
+        group: &GroupStatus,
+        tally: &mut CheckAccumulator,
+    ) {
+        if !group.leader {
+            return;
+        }
         tally.add_assertions(1);
-        let (first, since) = *leaders
-            .entry((incarnation(&restores, observed.at), &group.group, group.term))
-            .or_insert((&observed.node, observed.at));
-        if first != observed.node {
+        let leader = self.leaders.entry((incarnation, group.term));
+        let (first, since) = leader.or_insert_with(|| (observed.node.clone(), observed.at));
+        if *first != observed.node {
+            tally.violated(observed.at, || {
+                let [since, at] = [*since, observed.at].map(describe::timestamp);
+                format!(
+                    "{first} and {} both led {} in term {} ({since} and {at})",
+                    observed.node, group.group, group.term
+                )
+            });
+        }
+    }
+
+    /// Checks that the commit index never decreases. A restarted process may report less until it catches up, and a
+    /// replica that moves back to a node starts empty.
+    fn check_commit_monotonic(
+        &mut self,
+        history: &History,
+        system: &SystemView,
+        observed: &Observed,
+        group: &GroupStatus,
+        tally: &mut CheckAccumulator,
+    ) {
+        let (node, known) = (
+            observed.node.as_str(),
+            self.commits.entry(observed.node.clone()).or_default(),
+        );
+        tally.add_assertions(1);
+        // Status requests can overlap, so an older report may be recorded later.
+        let earlier = known
+            .iter()
+            .rfind(|(at, _)| *at <= observed.requested.unwrap_or(observed.at));
+        if let Some(&(earlier, before)) = earlier.filter(|(_, commit)| group.commit < *commit) {
+            let is_between = |at: &Nanos| earlier < *at && *at <= observed.at;
+            let mut processes = system
+                .processes
+                .iter()
+                .filter(|it| it.node == node && is_between(&it.at));
+            let has_restarted =
+                processes.any(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Ended { .. }));
+            let has_moved_in = || {
+                ownership::arrivals(history, system)
+                    .get(&(node, group.group.as_str()))
+                    .is_some_and(|it| it.iter().any(is_between))
+            };
+            if !has_restarted && !has_moved_in() {
+                tally.violated(observed.at, || {
+                    let [earlier, at] = [earlier, observed.at].map(describe::timestamp);
+                    format!(
+                        "{node} reported commit index {before} for {} at {earlier}, but {} at {at}",
+                        group.group, group.commit
+                    )
+                });
+            }
+        }
+        known.push_back((observed.at, group.commit));
+        known.drain(..known.len().saturating_sub(OVERLAP_MAX));
+    }
+
+    /// Checks that replicas report the same digest at the same applied index, whenever they report it.
+    fn check_digests_match(&mut self, observed: &Observed, group: &GroupStatus, tally: &mut CheckAccumulator) {
+        if group.digest == 0 {
+            return;
+        }
+        tally.add_assertions(1);
+        let (digest, node) = self
+            .digests
+            .entry(group.applied)
+            .or_insert_with(|| (group.digest, observed.node.clone()));
+        if *digest != group.digest {
             tally.violated(observed.at, || {
                 format!(
-                    "{} and {} both led {} in term {} ({} and {})",
-                    first,
-                    observed.node,
-                    group.group,
-                    group.term,
-                    describe::timestamp(since),
-                    describe::timestamp(observed.at)
+                    "{node} and {} differ in {} at index {}: digest {digest:016x} and {:016x}",
+                    observed.node, group.group, group.applied, group.digest
                 )
             });
         }
@@ -67,50 +160,6 @@ fn check_one_leader_per_term(history: &History, system: &SystemView, tally: &mut
 /// Returns the number of restores that had begun by `at`.
 fn incarnation(restores: &[(Nanos, Option<Nanos>)], at: Nanos) -> usize {
     restores.partition_point(|(began, _)| *began <= at)
-}
-
-/// A reported commit index: the incarnations of the process and the replica, the index, and the status sample.
-type CommitReport<'a> = ((usize, usize), u64, &'a Observed);
-
-/// Checks that the commit index never decreases within one incarnation. A restarted process may report less until it
-/// catches up, and a replica that moves back to a node starts empty.
-fn check_commit_monotonic(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-    let mut restarts: BTreeMap<&str, Vec<Nanos>> = BTreeMap::new();
-    for process in &system.processes {
-        match process.change {
-            ProcessChange::Started | ProcessChange::Ended { .. } => {
-                restarts.entry(&process.node).or_default().push(process.at);
-            }
-            ProcessChange::Stopped { .. } | ProcessChange::Continued => {}
-        }
-    }
-    let arrivals = ownership::arrivals(history, system);
-    let mut reports: BTreeMap<(&str, &str), Vec<CommitReport<'_>>> = BTreeMap::new();
-    for (observed, group) in group_reports(system) {
-        let (node, name) = (observed.node.as_str(), group.group.as_str());
-        let before =
-            |edges: Option<&Vec<Nanos>>| edges.map_or(0, |edges| edges.partition_point(|at| *at <= observed.at));
-        let incarnation = (before(restarts.get(node)), before(arrivals.get(&(node, name))));
-        let known = reports.entry((&observed.node, &group.group)).or_default();
-        tally.add_assertions(1);
-        // Status requests can overlap, so an older report may be recorded later.
-        let before = known.iter().rev().find(|(_, _, earlier)| observed.is_after(earlier));
-        if let Some((_, before, earlier)) = before.filter(|(l, commit, _)| *l == incarnation && group.commit < *commit)
-        {
-            tally.violated(observed.at, || {
-                format!(
-                    "{} reported commit index {} for {} at {}, but {} at {}",
-                    observed.node,
-                    before,
-                    group.group,
-                    describe::timestamp(earlier.at),
-                    group.commit,
-                    describe::timestamp(observed.at)
-                )
-            });
-        }
-        known.push((incarnation, group.commit, observed));
-    }
 }
 
 /// Checks that the highest commit index ever reported is covered by some node's final report. Only reports since the
@@ -166,25 +215,6 @@ fn check_final_commit(history: &History, system: &SystemView, tally: &mut CheckA
                     "{node} reported commit index {commit} for {name} at {}, but the highest final commit \
                      index is {end}",
                     describe::timestamp(at)
-                )
-            });
-        }
-    }
-}
-
-/// Checks that replicas report the same digest at the same applied index, whenever they report it.
-fn check_digests_match(system: &SystemView, tally: &mut CheckAccumulator) {
-    let mut digests: BTreeMap<(&str, u64), (u64, &str)> = BTreeMap::new();
-    for (observed, group) in group_reports(system).filter(|(_, g)| g.digest != 0) {
-        tally.add_assertions(1);
-        let (digest, node) = *digests
-            .entry((&group.group, group.applied))
-            .or_insert((group.digest, &observed.node));
-        if digest != group.digest {
-            tally.violated(observed.at, || {
-                format!(
-                    "{node} and {} differ in {} at index {}: digest {digest:016x} and {:016x}",
-                    observed.node, group.group, group.applied, group.digest
                 )
             });
         }

@@ -68,8 +68,7 @@ pub(crate) fn check_served_by_leader(history: &History, system: &SystemView, tal
     let restores = history.restores(system);
     for handoff in all.iter().filter(|handoff| completed(handoff.it)) {
         let requested = system
-            .attempts
-            .iter()
+            .attempts_in(handoff.ended..Nanos(u64::MAX))
             .filter(|op| op.shard == handoff.to && op.outcome == Outcome::Ok && op.class.info().requires_owner)
             // An operation that overlaps a handoff may be served by a different shard.
             .filter(|op| op.intended > handoff.ended && !all.iter().any(|other| other.overlaps(op)))
@@ -84,7 +83,7 @@ pub(crate) fn check_served_by_leader(history: &History, system: &SystemView, tal
             };
             let Some(term) = term_reports
                 .get(&(responder, handoff.to))
-                .and_then(|term_reports| term_throughout(term_reports, op))
+                .and_then(|term_reports| term_throughout(term_reports, &op))
             else {
                 continue;
             };
@@ -117,12 +116,12 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
         let later = all.iter().filter_map(|other| other.it.began());
         let next = later.filter(|began| *began > handoff.ended).min();
         let until = next.unwrap_or(Nanos(u64::MAX)).min(history.load_end());
-        let writes = |op: &&Attempt| op.subject.log().is_some();
-        let before = system.attempts.iter().filter(writes);
+        let writes = |op: &Attempt<'_>| op.subject.log().is_some();
+        let before = system.attempts().filter(writes);
         let before =
             before.filter(|op| op.shard == handoff.from && handoff.it.began().is_some_and(|at| op.intended < at));
         let held: BTreeSet<_> = before.filter_map(|op| op.subject.log()).collect();
-        let moved_writes = system.attempts.iter().filter(writes);
+        let moved_writes = system.attempts_between(handoff.ended, until).filter(writes);
         let moved_writes =
             moved_writes.filter(|op| op.shard == handoff.to && op.subject.log().is_some_and(|log| held.contains(log)));
         check_any_served(history, system, moved_writes, (handoff.ended, until), tally, || {
@@ -139,7 +138,7 @@ pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mu
 
 impl Handoff<'_> {
     /// Returns whether the operation overlapped this handoff and used its source or destination shard.
-    fn overlaps(&self, op: &Attempt) -> bool {
+    fn overlaps(&self, op: &Attempt<'_>) -> bool {
         let concerned = [self.from, self.to].contains(&op.shard.as_str());
         let began = self.it.began().unwrap_or_default();
         concerned && op.intended <= self.ended && op.done >= began
@@ -197,7 +196,7 @@ fn term_reports(system: &SystemView) -> (TermReports<'_>, Leaders<'_>) {
 }
 
 /// Returns the node's term if it was the same before the operation was sent and after it completed.
-fn term_throughout(term_reports: &[TermReport], op: &Attempt) -> Option<u64> {
+fn term_throughout(term_reports: &[TermReport], op: &Attempt<'_>) -> Option<u64> {
     let (earlier, later) = term_reports.split_at(term_reports.partition_point(|report| report.answered <= op.sent));
     let (before, after) = (
         earlier.last()?,

@@ -220,9 +220,9 @@ fn replaced_clusters(system: &SystemView) -> Vec<ReplacedCluster<'_>> {
 
 /// Checks that a replaced cluster serves no more requests.
 fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'_>, tally: &mut CheckAccumulator) {
-    let requested = system.attempts.iter().filter(|attempt| {
-        attempt.outcome == Outcome::Ok && attempt.class.info().requires_owner && attempt.sent > left.at
-    });
+    let requested = system
+        .attempts_between(left.at, Nanos(u64::MAX))
+        .filter(|attempt| attempt.outcome == Outcome::Ok && attempt.class.info().requires_owner);
     for attempt in requested {
         let Some(responder) = attempt.answered_by.as_deref() else {
             continue;
@@ -244,11 +244,10 @@ fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'
 }
 
 fn check_old_owner_stops_serving(system: &SystemView, moved: &CompletedMove<'_>, tally: &mut CheckAccumulator) {
-    let requested = system.attempts.iter().filter(|attempt| {
+    let requested = system.attempts_between(moved.done, moved.back).filter(|attempt| {
         attempt.shard == moved.it.group
             && attempt.outcome == Outcome::Ok
             && attempt.class.info().requires_owner
-            && attempt.sent > moved.done
             && attempt.done < moved.back
     });
     for attempt in requested {
@@ -302,8 +301,7 @@ fn check_old_owner_stops_leading(system: &SystemView, moved: &CompletedMove<'_>,
 fn check_available(history: &History, system: &SystemView, moved: &CompletedMove<'_>, tally: &mut CheckAccumulator) {
     let until = history.load_end().min(moved.back);
     let requested = system
-        .attempts
-        .iter()
+        .attempts_between(moved.done, until)
         .filter(|it| it.shard == moved.it.group && it.class.info().requires_owner);
     check_any_served(history, system, requested, (moved.done, until), tally, || {
         (moved.it.group.clone(), moved.describe())

@@ -1,13 +1,8 @@
 //! Checks that no message is delivered twice to one device. Retransmissions that the device discards do not count.
 
-use std::collections::BTreeMap;
+use firedrill_core::history::{History, Input, Source, SystemView};
 
-use firedrill_core::{
-    base::LookupMap,
-    history::{Arrival, History, SystemView},
-};
-
-use crate::{CheckAccumulator, Checker, Policy, Requirement, describe, item_table::ItemSequence};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, describe};
 
 pub(crate) struct DuplicateDelivered;
 
@@ -24,38 +19,32 @@ impl Checker for DuplicateDelivered {
         Requirement::ExactlyOnce.into()
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        tally.if_not_exercised("no message was delivered");
-        let mut devices: LookupMap<(u64, u32), Vec<(u64, &Arrival)>> = LookupMap::default();
-        for shown in system.delivered.iter().filter(|it| !it.repeated_on_wire) {
-            let own = devices.entry((shown.user, shown.device)).or_default();
-            own.extend(shown.item.map(|item| (item, shown)));
-        }
-        let mut seen = ItemSequence::new(&system.items);
-        for arrivals in BTreeMap::from_iter(devices).into_values() {
-            seen.clear();
-            // The latest arrival of each item in `seen`.
-            let mut latest = Vec::new();
-            for (item, shown) in arrivals {
-                tally.add_assertions(1);
-                let Some(index) = seen.index_of(item) else {
-                    seen.insert(item);
-                    latest.push(shown);
-                    continue;
-                };
-                let before = std::mem::replace(&mut latest[index], shown);
-                tally.violated(shown.at, || {
+    fn monitor(&self) -> Option<Monitor> {
+        Some(Box::new(|input, _, system, tally| {
+            let Input::Sighting(sighting) = input else { return };
+            let Source::Delivery { device, entry, earlier } = sighting.source else {
+                return;
+            };
+            let Some(item) = entry.item.filter(|_| !entry.repeated_on_wire) else {
+                return;
+            };
+            tally.add_assertions(1);
+            if let Some(earlier) = earlier {
+                tally.violated(sighting.at, || {
                     format!(
-                        "{} was delivered to {} at {} (sequence {}) and again at {} (sequence {})",
+                        "{} was delivered to {} at {} and again at {} (sequence {})",
                         describe::message_by_id(system, item),
-                        describe::device(shown.user, shown.device),
-                        describe::timestamp(before.at),
-                        before.sequence,
-                        describe::timestamp(shown.at),
-                        shown.sequence
+                        describe::device(device.user, device.device),
+                        describe::timestamp(earlier.min(sighting.at)),
+                        describe::timestamp(earlier.max(sighting.at)),
+                        entry.sequence
                     )
                 });
             }
-        }
+        }))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no message was delivered");
     }
 }

@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use firedrill_core::{
-    base::{LookupMap, Nanos, sort_nearly_sorted},
-    history::{Delivery, DeviceEvent, History, SessionChange, SystemView},
+    base::{LookupSet, Nanos},
+    history::{Device, DeviceEvent, History, Input, SessionChange, Sighting, Source, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Monitor, delivery::PerDevice, describe};
 
 pub(crate) struct FalseCurrent;
 
@@ -22,9 +22,10 @@ struct Progress {
     disconnected_at: Nanos,
     /// The highest sequence of each incarnation.
     furthest: BTreeMap<u64, u64>,
-    /// The messages that another device of the account received first, sorted by that time: the time, the item id, and
-    /// when this device received it. Each is removed once it is known to be here.
-    behind: VecDeque<(Nanos, u64, Option<Nanos>)>,
+    /// The messages that another device of the account received first, in that order: the time and the item id.
+    behind: VecDeque<(Nanos, u64)>,
+    /// Those of them that this device has not received since.
+    missing: LookupSet<u64>,
 }
 
 impl Checker for FalseCurrent {
@@ -36,19 +37,24 @@ impl Checker for FalseCurrent {
         "a device that is reported up to date has no pending messages"
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        tally.if_not_exercised("no device was reported up to date");
-        let mut devices = initial_progress(system);
-        for (at, (user, device), event) in system.device_events() {
-            let known = devices.entry((user, device)).or_default();
+    fn monitor(&self) -> Option<Monitor> {
+        let mut devices = PerDevice::<Progress>::default();
+        Some(Box::new(move |input, _, system, tally| {
+            let Some((at, device, event)) = input.on_device() else {
+                return;
+            };
+            let known = devices.of(device);
             match event {
                 DeviceEvent::Entry(entry) => {
                     let furthest = known.furthest.entry(entry.incarnation).or_default();
                     *furthest = entry.sequence.max(*furthest);
+                    if let Input::Sighting(sighting) = input {
+                        note_delivery(&mut devices, system, sighting);
+                    }
                 }
                 DeviceEvent::Session(SessionChange::Current { sequence, incarnation }) => {
                     let report = || {
-                        let device = describe::device(user, device);
+                        let device = describe::device(device.user, device.device);
                         format!("{device} was reported up to date at {}", describe::timestamp(at))
                     };
                     tally.add_assertions(1);
@@ -61,7 +67,7 @@ impl Checker for FalseCurrent {
                             )
                         });
                     }
-                    if let Some((first, item)) = known.first_missing(at) {
+                    if let Some((first, item)) = known.first_missing(system, device, at) {
                         tally.violated(at, || {
                             format!(
                                 "{} without {}, which another device of the account received at {}",
@@ -75,51 +81,59 @@ impl Checker for FalseCurrent {
                 DeviceEvent::Session(SessionChange::Lost { .. }) => known.disconnected_at = at,
                 DeviceEvent::Session(_) => {}
             }
+        }))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no device was reported up to date");
+    }
+}
+
+/// The first device of an account that receives a message leaves the others behind.
+fn note_delivery(devices: &mut PerDevice<Progress>, system: &SystemView, sighting: &Sighting<'_>) {
+    let (
+        Source::Delivery {
+            device,
+            entry,
+            earlier: None,
+        },
+        Some(item),
+    ) = (sighting.source, &sighting.write)
+    else {
+        return;
+    };
+    let is_addressed = item.group || item.recipients.contains(&device.user);
+    if entry.repeated_on_wire || !is_addressed || !device.expects(item) {
+        return;
+    }
+    let own = devices.of(device);
+    if own.missing.remove(&item.item) {
+        while own.behind.front().is_some_and(|it| !own.missing.contains(&it.1)) {
+            own.behind.pop_front();
         }
+        return;
+    }
+    for other in system
+        .devices_of(device.user)
+        .filter(|it| it.index != device.index && it.expects(item))
+    {
+        let other = devices.of(other);
+        other.missing.insert(item.item);
+        other.behind.push_back((sighting.at, item.item));
     }
 }
 
 impl Progress {
     /// Returns the first message that the account had before the disconnection and this device lacks at `at`.
-    fn first_missing(&mut self, at: Nanos) -> Option<(Nanos, u64)> {
+    fn first_missing(&mut self, system: &SystemView, device: &Device, at: Nanos) -> Option<(Nanos, u64)> {
         loop {
-            let &(first, item, here) = self.behind.front().filter(|it| it.0 < self.disconnected_at)?;
-            if here.is_none_or(|here| here > at) {
+            let &(first, item) = self.behind.front().filter(|it| it.0 < self.disconnected_at)?;
+            // A message that arrives at this very time comes after the report, but counts.
+            let mut arrivals = system.arrivals_of_id(item).into_iter();
+            if !arrivals.any(|it| it.device.index == device.index && it.at <= at && !it.repeated_on_wire) {
                 return Some((first, item));
             }
             self.behind.pop_front();
         }
     }
-}
-
-fn initial_progress(system: &SystemView) -> LookupMap<(u64, u32), Progress> {
-    let mut behind: LookupMap<(u64, u32), Vec<_>> = LookupMap::default();
-    let mut deliveries = system.deliveries().peekable();
-    let mut account = Vec::new();
-    while let Some(first) = deliveries.next() {
-        account.clear();
-        account.push(first);
-        let same_account = |it: &Delivery<'_>| (it.item.item, it.user) == (first.item.item, first.user);
-        account.extend(std::iter::from_fn(|| deliveries.next_if(same_account)));
-        let Some(known) = account.iter().filter_map(|it| it.delivered).min() else {
-            continue;
-        };
-        // Only a device that got the message later than another can be behind.
-        for delivery in account.iter().filter(|it| it.delivered != Some(known)) {
-            let own = behind.entry((delivery.user, delivery.device)).or_default();
-            own.push((known, delivery.item.item, delivery.delivered));
-        }
-    }
-    let progress = |(device, mut behind): (_, Vec<_>)| {
-        sort_nearly_sorted(&mut behind, |it| *it);
-        let behind = behind.into();
-        (
-            device,
-            Progress {
-                behind,
-                ..Progress::default()
-            },
-        )
-    };
-    behind.into_iter().map(progress).collect()
 }

@@ -22,13 +22,9 @@ impl Checker for OwnDeviceStaleness {
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no sender has a second device");
         let index = DeliveryIndex::of(history, system);
-        for delivery in system.deliveries().filter(|it| it.is_due()) {
-            let item = delivery.item;
-            // The sending device already has the message.
-            if item.author != delivery.user || item.session == delivery.session {
-                continue;
-            }
-            tally.add_assertions(1);
+        tally.add_assertions(system.totals.due_to_sender);
+        for delivery in system.missing_deliveries().filter(|it| it.is_to_sender()) {
+            let item = &delivery.item;
             let status = index.status(delivery);
             let summary = || {
                 format!(

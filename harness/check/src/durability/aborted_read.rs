@@ -1,11 +1,8 @@
 //! Checks that a message whose attempts all definitely failed is never observed (Adya's G1a).
 
-use firedrill_core::{
-    base::IdSet,
-    history::{CommitStatus, History, SystemView},
-};
+use firedrill_core::history::{CommitStatus, History, Input, SystemView};
 
-use crate::{CheckAccumulator, Checker, describe, durability::sightings};
+use crate::{CheckAccumulator, Checker, Monitor, describe};
 
 pub(crate) struct AbortedRead;
 
@@ -18,27 +15,31 @@ impl Checker for AbortedRead {
         "a write that definitely failed is never observed"
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        tally.if_not_exercised("no send definitely failed");
-        let mut failed = IdSet::default();
-        for item in system.items.values() {
-            if item.commit_status == CommitStatus::Failed {
-                tally.add_assertions(1);
-                failed.insert(item.item);
-            }
-        }
-        for sighting in sightings::all(system) {
-            let id = sighting.item.filter(|id| failed.contains(*id));
-            if let Some(item) = id.and_then(|id| system.items.get(&id)) {
+    fn monitor(&self) -> Option<Monitor> {
+        Some(Box::new(|input, _, _, tally| {
+            let Input::Sighting(sighting) = input else { return };
+            if let Some(item) = sighting
+                .write
+                .as_ref()
+                .filter(|it| it.commit_status == CommitStatus::Failed)
+            {
                 tally.violated(sighting.at, || {
                     format!(
                         "{} failed in all {} attempts, but was {}",
                         describe::message(item),
                         item.attempts,
-                        sighting.describe()
+                        describe::sighting(sighting)
                     )
                 });
             }
+        }))
+    }
+
+    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no send definitely failed");
+        tally.add_assertions(system.totals.failed);
+        if system.late_write.is_some() {
+            tally.doubt("a later attempt may have succeeded");
         }
     }
 }

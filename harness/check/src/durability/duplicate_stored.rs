@@ -1,11 +1,12 @@
 //! Checks that no item is stored at two positions (exactly-once storage by client id: Ongaro, Raft thesis, 6.3).
 //! [`RetryDuplicate`] covers items that were retried after an attempt with an unknown outcome.
 
-use std::ptr;
+use firedrill_core::{
+    base::LookupMap,
+    history::{History, Input, Name, Sighting, Source, Subject, SystemView},
+};
 
-use firedrill_core::history::{History, Item, ReadBack, SystemView};
-
-use crate::{CheckAccumulator, Checker, Policy, Requirement, describe, item_table::ItemTable};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, describe};
 
 pub(crate) struct DuplicateStored;
 pub(crate) struct RetryDuplicate;
@@ -23,11 +24,12 @@ impl Checker for DuplicateStored {
         Requirement::ExactlyOnce.into()
     }
 
-    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn monitor(&self) -> Option<Monitor> {
+        Some(monitor(false))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no response or read reported a position");
-        evaluate(history, system, tally, |item| {
-            !item.is_some_and(|i| i.retried_after_unknown)
-        });
     }
 }
 
@@ -44,56 +46,72 @@ impl Checker for RetryDuplicate {
         Requirement::ExactlyOnce.into()
     }
 
-    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn monitor(&self) -> Option<Monitor> {
+        Some(monitor(true))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no stored message was retried after an attempt with an unknown outcome");
-        evaluate(history, system, tally, |item| {
-            item.is_some_and(|i| i.retried_after_unknown)
-        });
     }
 }
 
-fn evaluate(
-    history: &History,
-    system: &SystemView,
-    tally: &mut CheckAccumulator,
-    in_scope: impl Fn(Option<&Item>) -> bool,
-) {
-    let mut compare = |item, at, first: (&str, u64), found: (&str, u64), is_repeated: bool| {
-        tally.add_assertions(1);
-        if first != found || is_repeated {
-            tally.violated(at, || {
-                let message = describe::message_by_id(system, item);
-                match first == found {
-                    true => format!("{message} is twice in one read, at {}/{}", found.0, found.1),
-                    false => format!("{message} is at {}/{} and at {}/{}", first.0, first.1, found.0, found.1),
-                }
-            });
-        }
-    };
-    for item in system.items.values().filter(|item| in_scope(Some(item))) {
-        for (position, at) in &item.positions {
-            let first = (item.log.as_str(), item.positions[0].0);
-            compare(item.item, *at, first, (&item.log, *position), false);
-        }
-    }
-    // A restore may discard a message that was read, and a retry then stores it elsewhere.
-    let has_restore = !history.restores(system).is_empty();
-    let other_reads = system.other_reads().filter(|_| !has_restore);
-    let chunks = other_reads.map(|read| (read, &read.items[..]));
-    let mut latest: ItemTable<'_, Option<(&ReadBack, u64)>> = ItemTable::new(&system.items);
-    for (read, chunk) in chunks.chain(system.final_read_chunks()) {
-        for found in chunk {
-            let Some(id) = found.item else { continue };
-            let item = system.items.get(&id);
-            if !in_scope(item) {
-                continue;
+/// Checks either the items that were retried after an attempt with an unknown outcome, or the others.
+fn monitor(of_retried: bool) -> Monitor {
+    // Where a read last found each item for which no response reported a position.
+    let mut latest: LookupMap<u64, (Name, u64)> = LookupMap::default();
+    Box::new(move |input, history, system, tally| {
+        let mut compare = |item, at, first: (&Name, u64), found: (&Name, u64), is_repeat: bool| {
+            tally.add_assertions(1);
+            if first != found || is_repeat {
+                tally.violated(at, || {
+                    let message = describe::message_by_id(system, item);
+                    match first == found {
+                        true => format!("{message} is twice in one read, at {}/{}", found.0, found.1),
+                        false => format!("{message} is at {}/{} and at {}/{}", first.0, first.1, found.0, found.1),
+                    }
+                });
             }
-            let here = (read.log.as_str(), found.position);
-            let previous = latest.get_mut(id).replace((read, found.position));
-            let answered = item.and_then(|item| Some((item.log.as_str(), item.positions.first()?.0)));
-            let first = answered.or(previous.map(|(read, position)| (read.log.as_str(), position)));
-            let is_repeated = previous.is_some_and(|it| ptr::eq(it.0, read) && it.1 == found.position);
-            compare(id, read.ended, first.unwrap_or(here), here, is_repeated);
+        };
+        match *input {
+            Input::Attempt {
+                event,
+                write: Some(item),
+                ..
+            } if item.retried_after_unknown == of_retried => {
+                if let (
+                    Subject::Item {
+                        position: Some(position),
+                        ..
+                    },
+                    Some(first),
+                ) = (&event.subject, item.answered)
+                {
+                    compare(item.item, event.done, (item.log, first), (item.log, *position), false);
+                }
+            }
+            Input::Sighting(
+                found @ &Sighting {
+                    item: Some(id),
+                    source: Source::Read { is_full, is_repeat, .. },
+                    ..
+                },
+            ) => {
+                let item = found.write.as_ref();
+                // A restore may discard a message that was read, and a retry then stores it elsewhere.
+                let may_have_moved = || !is_full && !history.restores(system).is_empty();
+                if item.is_some_and(|it| it.retried_after_unknown) != of_retried || may_have_moved() {
+                    return;
+                }
+                let here = (found.log, found.position);
+                let answered = item.and_then(|it| Some((it.log, it.answered?)));
+                let previous = answered
+                    .is_none()
+                    .then(|| latest.insert(id, (here.0.clone(), here.1)))
+                    .flatten();
+                let first = answered.or(previous.as_ref().map(|(log, position)| (log, *position)));
+                compare(id, found.at, first.unwrap_or(here), here, is_repeat);
+            }
+            _ => {}
         }
-    }
+    })
 }

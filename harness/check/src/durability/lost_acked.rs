@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
-    base::{IdSet, Nanos},
-    history::{CommitStatus, History, Item, ReadBack, SystemView},
+    base::Nanos,
+    history::{History, Item, StoredRead, SystemView},
 };
 
 use crate::{
@@ -67,20 +67,25 @@ impl DataLoss {
     pub fn count(history: &History) -> Self {
         let mut loss = Self::default();
         for system in history.systems.values() {
+            loss.acknowledged += system.totals.acknowledged;
             let reads = system.final_reads();
-            let stored = stored_items(system);
-            let consumed = consumer_statuses(history, system);
-            for item in system.items.values().filter(|item| item.acked.is_some()) {
-                let is_stored = match reads.get(item.log.as_str()) {
-                    Some(_) => Some(stored.contains(item.item)),
-                    None => is_consumed_only(system).then_some(true),
-                };
-                let delivery = consumed.get(&item.item).copied().unwrap_or(DeliveryStatus::Delivered);
-                loss.acknowledged += 1;
-                if is_stored == Some(false) || delivery.is_missing() {
-                    loss.lost += 1;
-                } else if is_stored.is_none() || delivery == DeliveryStatus::Unknown {
-                    loss.unverified += 1;
+            let is_stored = |item: &Item<'_>| match reads.contains_key(item.log.as_str()) {
+                true => Some(system.is_stored(item.item)),
+                false => is_consumed_only(system).then_some(true),
+            };
+            let unconfirmed = (!is_consumed_only(system)).then(|| system.unconfirmed_items());
+            for item in unconfirmed.into_iter().flatten().filter(|it| it.acked.is_some()) {
+                loss.lost += u64::from(is_stored(&item) == Some(false));
+                loss.unverified += u64::from(is_stored(&item).is_none());
+            }
+            let index = DeliveryIndex::of(history, system);
+            let unconsumed = system.has_consumer().then(|| system.missing_deliveries());
+            for delivery in unconsumed.into_iter().flatten().filter(|it| it.item.acked.is_some()) {
+                match (is_stored(&delivery.item), index.status(delivery).is_missing()) {
+                    (Some(true), true) => loss.lost += 1,
+                    (Some(true), false) => loss.unverified += 1,
+                    (None, true) => (loss.lost, loss.unverified) = (loss.lost + 1, loss.unverified - 1),
+                    (None, false) | (Some(false), _) => {}
                 }
             }
         }
@@ -89,48 +94,30 @@ impl DataLoss {
 }
 
 /// Returns the acknowledged writes that are missing from a complete final read.
-pub fn lost_writes(system: &SystemView) -> impl Iterator<Item = &Item> {
-    let (reads, stored) = (system.final_reads(), stored_items(system));
-    let missing = (system.items.values()).filter(move |item| item.acked.is_some() && !stored.contains(item.item));
-    missing.filter(move |item| reads.contains_key(item.log.as_str()))
-}
-
-/// Returns the status of each item's delivery to a driver's consumer, if there is one.
-fn consumer_statuses(history: &History, system: &SystemView) -> BTreeMap<u64, DeliveryStatus> {
-    if !system.has_consumer() {
-        return BTreeMap::new();
-    }
-    let index = DeliveryIndex::of(history, system);
-    system.deliveries().map(|it| (it.item.item, index.status(it))).collect()
-}
-
-/// Returns the items that are in the final read of their own log.
-fn stored_items(system: &SystemView) -> IdSet {
-    let chunks = system.final_read_chunks();
-    let found = chunks.flat_map(|(read, chunk)| chunk.iter().filter_map(|it| Some((read.log.as_str(), it.item?))));
-    let in_own_log = found.filter(|(log, item)| system.items.get(item).is_some_and(|it| it.log == *log));
-    in_own_log.map(|(_, item)| item).collect()
+pub fn lost_writes(system: &SystemView) -> impl Iterator<Item = Item<'_>> {
+    let reads = system.final_reads();
+    let unconfirmed = (!reads.is_empty()).then(|| system.unconfirmed_items());
+    unconfirmed
+        .into_iter()
+        .flatten()
+        .filter(move |item| item.acked.is_some() && reads.contains_key(item.log.as_str()))
 }
 
 fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-    let (reads, stored) = (system.final_reads(), stored_items(system));
+    let reads = system.final_reads();
     let mut replicas: BTreeMap<&str, String> = BTreeMap::new();
-    let mut unread = BTreeSet::new();
-    for item in system
-        .items
-        .values()
-        .filter(|i| i.commit_status == CommitStatus::Committed)
-    {
+    let (mut unread, mut unchecked) = (BTreeSet::new(), 0);
+    for item in system.unconfirmed_items() {
+        let item = &item;
         let Some(read) = reads.get(item.log.as_str()) else {
             unread.insert(item.log.as_str());
+            unchecked += 1;
             continue;
         };
         // A driver has no fence, so an unacknowledged write can take effect after the read and still be consumed.
         if system.has_consumer() && item.acked.is_none() && item.known_committed_at() > read.began {
-            continue;
-        }
-        tally.add_assertions(1);
-        if !stored.contains(item.item) {
+            unchecked += 1;
+        } else if !system.is_stored(item.item) {
             tally.violated(item.known_committed_at(), || {
                 let location = location(item, read);
                 let shard = item.shard.as_str();
@@ -146,6 +133,7 @@ fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAc
             });
         }
     }
+    tally.add_assertions(system.totals.committed - unchecked);
     if !unread.is_empty() {
         tally.inconclusive(|| {
             let first = unread.first().copied().unwrap_or_default();
@@ -172,12 +160,12 @@ fn recovery_point_note(history: &History, system: &SystemView, at: Nanos) -> Str
 }
 
 /// Describes where in the log the item is missing.
-fn location(item: &Item, read: &ReadBack) -> &'static str {
+fn location(item: &Item<'_>, read: &StoredRead) -> &'static str {
     let Some(position) = item.position else {
         return "at an unknown position";
     };
-    let before = read.items.iter().any(|i| i.position < position);
-    let after = read.items.iter().any(|i| i.position >= position);
+    let before = read.items().any(|i| i.position < position);
+    let after = read.items().any(|i| i.position >= position);
     match (before, after) {
         (true, true) => "from the middle",
         (false, true) => "from the beginning",
@@ -190,13 +178,13 @@ fn check_deliveries(history: &History, system: &SystemView, tally: &mut CheckAcc
     let index = DeliveryIndex::of(history, system);
     let mut unknown = 0;
     let mut example = None;
-    for delivery in system.deliveries().filter(|d| d.is_due()) {
-        tally.add_assertions(1);
+    tally.add_assertions(system.totals.due);
+    for delivery in system.missing_deliveries() {
         let (item, status) = (delivery.item, index.status(delivery));
         let device = || describe::device(delivery.user, delivery.device);
         if status.is_missing() {
             tally.violated(item.known_committed_at(), || {
-                let message = describe::message(item);
+                let message = describe::message(&item);
                 format!("{message} was never delivered to {}: {}", device(), status.describe())
             });
         } else if status == DeliveryStatus::Unknown {
@@ -206,7 +194,7 @@ fn check_deliveries(history: &History, system: &SystemView, tally: &mut CheckAcc
     }
     if let Some((item, device)) = example {
         tally.inconclusive(|| {
-            let message = describe::message(item);
+            let message = describe::message(&item);
             let doubt = match system.has_consumer() {
                 true => "the broker never reported that it had nothing left",
                 false => "not every node reports an empty backlog",

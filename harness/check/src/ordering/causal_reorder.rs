@@ -3,14 +3,10 @@
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
-    history::{History, SystemView},
+    history::{History, Input, SystemView},
 };
 
-use crate::{
-    CheckAccumulator, Checker, Policy, Requirement, describe,
-    item_table::ItemSequence,
-    ordering::order::{self, Observer, Order},
-};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, Requirement, describe};
 
 pub(crate) struct CausalReorder;
 
@@ -27,61 +23,72 @@ impl Checker for CausalReorder {
         Requirement::Order.into()
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        tally.if_not_exercised("no observer saw both a message and a later reply from one of its recipients");
-        let origin = |id| system.items.get(&id).map(|item| (item.author, item.sent));
-        let devices = order::on_devices(system, origin);
-        let mut received: LookupMap<(u64, &str), Vec<&Order<'_, Origin>>> = LookupMap::default();
-        for order in &devices {
-            if let Observer::Device(user, _) = order.observer {
-                received.entry((user, order.log)).or_default().push(order);
-            }
-        }
-        if received.is_empty() {
-            return;
-        }
-        let mut indexes = ItemSequence::new(&system.items);
-        for order in devices.iter().chain(&order::in_reads(system, origin)) {
-            indexes.reset(order.items.iter().map(|it| it.item));
-            let mut furthest: LookupMap<u64, Vec<(Nanos, usize)>> = LookupMap::default();
-            for (index, reply) in order.items.iter().enumerate() {
-                let Some((author, sent)) = reply.details else { continue };
-                let seen = furthest.entry(author).or_insert_with(|| {
-                    let devices = received.get(&(author, order.log));
-                    running_max_index(devices.map_or(&[], Vec::as_slice), &indexes)
-                });
-                let before = seen.partition_point(|(shown, _)| *shown < sent);
-                let Some(&(shown, max_index)) = seen[..before].last() else {
-                    continue;
-                };
-                tally.add_assertions(1);
-                if max_index > index {
-                    tally.violated(reply.at, || {
-                        format!(
-                            "{} saw {} before {}, which the sender of the former had received at {}",
-                            order.observer,
-                            describe::message_by_id(system, reply.item),
-                            describe::message_by_id(system, order.items[max_index].item),
-                            describe::timestamp(shown)
-                        )
-                    });
+    fn monitor(&self) -> Option<Monitor> {
+        let mut users: LookupMap<(usize, u64), Participant> = LookupMap::default();
+        Some(Box::new(move |input, _, system, tally| {
+            let (Input::Sighting(seen) | Input::Stored(seen)) = input else {
+                return;
+            };
+            let (Some(order), Some(item)) = (seen.order.filter(|_| !system.streams.is_empty()), seen.item) else {
+                return;
+            };
+            let arrivals = seen
+                .write
+                .as_ref()
+                .map_or_else(|| system.arrivals_of_id(item), |it| system.arrivals_of(it));
+            let mut overtaken = None;
+            for arrival in arrivals.iter().filter(|it| it.is_first && it.log == seen.log) {
+                let user = users.entry((order, arrival.device.user)).or_default();
+                user.first_received = Some(user.first_received.map_or(arrival.at, |at| at.min(arrival.at)));
+                if let Some(reply) = user.latest_reply.filter(|it| arrival.at < it.sent) {
+                    let found = (reply.seen, reply.item, arrival.at);
+                    overtaken = Some(overtaken.map_or(found, |earlier| found.min(earlier)));
                 }
             }
-        }
+            if let Some((at, reply, received)) = overtaken {
+                tally.violated(at, || {
+                    format!(
+                        "{} saw {} before {}, which the sender of the former had received at {}",
+                        describe::observer(seen),
+                        describe::message_by_id(system, reply),
+                        describe::message_by_id(system, item),
+                        describe::timestamp(received)
+                    )
+                });
+            }
+            let Some(write) = &seen.write else { return };
+            let author = users.entry((order, write.author)).or_default();
+            tally.add_assertions(u64::from(
+                overtaken.is_some() || author.first_received.is_some_and(|at| at < write.sent),
+            ));
+            if author.latest_reply.is_none_or(|it| it.sent < write.sent) {
+                author.latest_reply = Some(Reply {
+                    item,
+                    sent: write.sent,
+                    seen: seen.at,
+                });
+            }
+        }))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no observer saw both a message and a later reply from one of its recipients");
     }
 }
 
-/// The author and send time of an item, if the run sent it.
-type Origin = Option<(u64, Nanos)>;
+/// What one observer's order of a log shows so far about one user.
+#[derive(Default)]
+struct Participant {
+    /// When the user first received one of its messages.
+    first_received: Option<Nanos>,
+    /// The one among them that the user sent last.
+    latest_reply: Option<Reply>,
+}
 
-/// Returns each time at which one of a user's `devices` received an item later in the observer's order than all before,
-/// with that item's index.
-fn running_max_index(devices: &[&Order<'_, Origin>], indexes: &ItemSequence<'_>) -> Vec<(Nanos, usize)> {
-    let deliveries = devices.iter().flat_map(|it| &it.items);
-    let mut running: Vec<_> = deliveries
-        .filter_map(|it| Some((it.at, indexes.index_of(it.item)?)))
-        .collect();
-    running.sort_by_key(|(at, _)| *at);
-    running.dedup_by(|next, furthest| next.1 <= furthest.1);
-    running
+#[derive(Clone, Copy)]
+struct Reply {
+    item: u64,
+    sent: Nanos,
+    /// When the observer saw it.
+    seen: Nanos,
 }

@@ -88,8 +88,7 @@ fn move_events(responder: &str, outcome: Outcome) -> Vec<Event> {
 }
 
 fn run_check(events: Vec<Event>) -> Finding {
-    let history = History::new(header(), events);
-    evaluate(&history, &[&Ownership]).remove(0)
+    evaluate(header(), events, &[&Ownership]).remove(0)
 }
 
 #[test]
@@ -267,8 +266,7 @@ fn consensus_during_move(to: &str, commits: &[(u64, u64)]) -> Finding {
         }
         events.push(word);
     }
-    let history = History::new(header(), events);
-    evaluate(&history, &[&crate::cluster::consensus::Consensus]).remove(0)
+    evaluate(header(), events, &[&crate::cluster::consensus::Consensus]).remove(0)
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Checks that no process of the system exited unless the run stopped it, removed it or applied a fault that allows it.
 
-use firedrill_core::history::{History, ProcessChange, ProcessEvent, SystemView};
+use firedrill_core::history::{FaultWindow, History, Input, ProcessChange, ProcessEvent, SystemView};
 
-use crate::{CheckAccumulator, Checker, Policy, describe};
+use crate::{CheckAccumulator, Checker, Monitor, Policy, describe};
 
 pub(crate) struct NodeExit;
 
@@ -22,28 +22,47 @@ impl Checker for NodeExit {
         }
     }
 
-    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        tally.if_not_exercised("no process was started");
-        let tear_down = history.tear_down();
-        for process in &system.processes {
-            match &process.change {
+    fn monitor(&self) -> Option<Monitor> {
+        let mut undecided = Vec::new();
+        Some(Box::new(move |input, history, _, tally| match input {
+            Input::Process(process) => match process.change {
                 ProcessChange::Started => tally.add_assertions(1),
-                ProcessChange::Stopped { .. } | ProcessChange::Continued => {}
-                ProcessChange::Ended { how, asked_for } => {
-                    let expected = || fault_allows_exit(history, process) || was_removed(history, process);
-                    if !asked_for && process.at < tear_down && !expected() {
-                        tally.violated(process.at, || {
-                            format!(
-                                "{} (pid {}) exited unexpectedly at {}: {how}",
-                                process.node,
-                                process.pid,
-                                describe::timestamp(process.at)
-                            )
-                        });
-                    }
+                ProcessChange::Ended { asked_for: false, .. } if may_be_excused_later(history, process) => {
+                    undecided.push((*process).clone())
                 }
-            }
-        }
+                ProcessChange::Ended { asked_for: false, .. } => check_exit(history, process, tally),
+                _ => {}
+            },
+            Input::End => undecided.iter().for_each(|exit| check_exit(history, exit, tally)),
+            _ => {}
+        }))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no process was started");
+    }
+}
+
+/// A fault's effect and its heal, and a change of membership, are recorded some time after they happen.
+fn may_be_excused_later(history: &History, exit: &ProcessEvent) -> bool {
+    let is_open = |fault: &FaultWindow| fault.effects.may_exit && fault.healed.is_none();
+    let mut migrations = history.migrations.iter();
+    history.faults_of(&exit.system).any(is_open) || migrations.any(|it| it.system == exit.system && it.ended.is_none())
+}
+
+fn check_exit(history: &History, exit: &ProcessEvent, tally: &mut CheckAccumulator) {
+    let ProcessChange::Ended { how, .. } = &exit.change else {
+        return;
+    };
+    if exit.at < history.tear_down() && !fault_allows_exit(history, exit) && !was_removed(history, exit) {
+        tally.violated(exit.at, || {
+            format!(
+                "{} (pid {}) exited unexpectedly at {}: {how}",
+                exit.node,
+                exit.pid,
+                describe::timestamp(exit.at)
+            )
+        });
     }
 }
 
@@ -97,7 +116,7 @@ mod tests {
                 asked_for: false,
             },
         }));
-        crate::evaluate(&History::new(script.header(), events), &[&NodeExit])[0].verdict
+        crate::evaluate(script.header(), events, &[&NodeExit])[0].verdict
     }
 
     #[test]

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
+use firedrill_check::{CheckAccumulator, Checker, Monitor, describe, register_checker};
 use firedrill_core::{
     base::Nanos,
-    history::{Class, History, Outcome, Phase, SystemView},
+    history::{Class, History, Input, Operation, Outcome, Phase, Subject, SystemView},
 };
 
 use crate::{history::ChatSubject, workload::class};
@@ -26,65 +26,33 @@ impl Checker for Account {
         "an accepted sign-up is durable, and each phone number has one account"
     }
 
+    fn monitor(&self) -> Option<Monitor> {
+        let mut accounts = Accounts::default();
+        Some(Box::new(move |input, _, _, tally| {
+            let Input::Attempt { event, .. } = input else { return };
+            if let Some((phone, user, created)) = signed_up(event.class, event.outcome, event.subject.get()) {
+                accounts.check_sign_up(event, phone, user, created, tally);
+            } else if let (Class::LogIn, Subject::Device { user, .. }) = (event.class, &event.subject) {
+                accounts.check_log_in(event, *user, tally);
+            }
+        }))
+    }
+
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no user signed up");
         // Sign-ups are repeated only if the run reached the read-back phase.
-        let read_back_start = history.phases.start(Phase::ReadBack);
+        let Some(read_back_start) = history.phases.start(Phase::ReadBack) else {
+            return;
+        };
         let mut unconfirmed: BTreeSet<&str> = BTreeSet::new();
-        let mut by_phone: BTreeMap<&str, (u64, Nanos)> = BTreeMap::new();
-        let mut by_user: BTreeMap<u64, (&str, Nanos)> = BTreeMap::new();
-        for attempt in system
-            .attempts
-            .iter()
-            .filter(|a| a.class == class::SIGN_UP && a.outcome == Outcome::Ok)
-        {
-            let Some(ChatSubject::Account {
-                phone,
-                user: Some(user),
-                created,
-            }) = attempt.subject.get()
-            else {
-                continue;
+        for attempt in system.attempts_with_subject() {
+            match signed_up(attempt.class, attempt.outcome, attempt.subject.get()) {
+                Some((phone, ..)) if attempt.sent >= read_back_start => unconfirmed.remove(phone),
+                Some((phone, ..)) => unconfirmed.insert(phone),
+                None => continue,
             };
-            tally.add_assertions(1);
-            let at = attempt.done;
-            if read_back_start.is_some_and(|from| attempt.sent >= from) {
-                unconfirmed.remove(phone.as_str());
-            } else {
-                unconfirmed.insert(phone);
-            }
-            let (first, since) = *by_phone.entry(phone).or_insert((*user, at));
-            if *created == Some(true) && since < attempt.sent && first == *user {
-                tally.violated(at, || {
-                    format!(
-                        "phone {phone} has had account {first} since {}, but it was created again at {}: the \
-                         first sign-up was lost",
-                        describe::timestamp(since),
-                        describe::timestamp(at)
-                    )
-                });
-            }
-            if first != *user {
-                tally.violated(at, || {
-                    format!(
-                        "phone {phone} has account {first} (signed up {}) and account {user} (signed up {})",
-                        describe::timestamp(since),
-                        describe::timestamp(at)
-                    )
-                });
-            }
-            let (other, since) = *by_user.entry(*user).or_insert((phone, at));
-            if other != phone {
-                tally.violated(at, || {
-                    format!(
-                        "account {user} was given to phone {other} at {} and to phone {phone} at {}",
-                        describe::timestamp(since),
-                        describe::timestamp(at)
-                    )
-                });
-            }
         }
-        if let (Some(first), Some(_)) = (unconfirmed.first(), read_back_start) {
+        if let Some(first) = unconfirmed.first() {
             tally.inconclusive(|| {
                 format!(
                     "{} accounts could not be confirmed after the load, such as that of phone {first}",
@@ -92,23 +60,80 @@ impl Checker for Account {
                 )
             });
         }
-        for attempt in system.attempts.iter().filter(|a| a.class == Class::LogIn) {
-            let (Some((user, _)), Some(error)) = (attempt.subject.device(), &attempt.error) else {
-                continue;
-            };
-            let Some((phone, since)) = by_user.get(&user).filter(|(_, since)| *since < attempt.sent) else {
-                continue;
-            };
-            // The service's error codes for an unknown account.
-            if matches!(error.as_str(), "NO_SUCH_USER" | "NOT_FOUND") {
-                tally.violated(attempt.done, || {
-                    format!(
-                        "account {user} (phone {phone}, signed up {}) was not found by the log-in at {}",
-                        describe::timestamp(*since),
-                        describe::timestamp(attempt.done)
-                    )
-                });
-            }
+    }
+}
+
+/// Returns the phone number, the account and whether it is new, if the attempt is an accepted sign-up.
+fn signed_up(class: Class, outcome: Outcome, subject: Option<&ChatSubject>) -> Option<(&str, u64, Option<bool>)> {
+    match subject? {
+        ChatSubject::Account { phone, user, created } if class == class::SIGN_UP && outcome == Outcome::Ok => {
+            Some((phone, (*user)?, *created))
+        }
+        _ => None,
+    }
+}
+
+/// The first sign-up of each phone number and of each account.
+#[derive(Default)]
+struct Accounts {
+    by_phone: BTreeMap<String, (u64, Nanos)>,
+    by_user: BTreeMap<u64, (String, Nanos)>,
+}
+
+impl Accounts {
+    fn check_sign_up(
+        &mut self,
+        attempt: &Operation,
+        phone: &str,
+        user: u64,
+        created: Option<bool>,
+        tally: &mut CheckAccumulator,
+    ) {
+        tally.add_assertions(1);
+        let at = attempt.done;
+        let (first, since) = *self.by_phone.entry(phone.to_owned()).or_insert((user, at));
+        if created == Some(true) && since < attempt.sent && first == user {
+            tally.violated(at, || {
+                format!(
+                    "phone {phone} has had account {first} since {}, but it was created again at {}: the \
+                         first sign-up was lost",
+                    describe::timestamp(since),
+                    describe::timestamp(at)
+                )
+            });
+        }
+        if first != user {
+            tally.violated(at, || {
+                format!(
+                    "phone {phone} has account {first} (signed up {}) and account {user} (signed up {})",
+                    describe::timestamp(since),
+                    describe::timestamp(at)
+                )
+            });
+        }
+        let (other, since) = self.by_user.entry(user).or_insert_with(|| (phone.to_owned(), at));
+        let since = *since;
+        if other != phone {
+            tally.violated(at, || {
+                format!(
+                    "account {user} was given to phone {other} at {} and to phone {phone} at {}",
+                    describe::timestamp(since),
+                    describe::timestamp(at)
+                )
+            });
+        }
+    }
+
+    fn check_log_in(&self, attempt: &Operation, user: u64, tally: &mut CheckAccumulator) {
+        let Some((phone, since)) = self.by_user.get(&user).filter(|(_, since)| *since < attempt.sent) else {
+            return;
+        };
+        // The service's error codes for an unknown account.
+        if matches!(attempt.error.as_deref(), Some("NO_SUCH_USER" | "NOT_FOUND")) {
+            tally.violated(attempt.done, || {
+                let [since, at] = [*since, attempt.done].map(describe::timestamp);
+                format!("account {user} (phone {phone}, signed up {since}) was not found by the log-in at {at}")
+            });
         }
     }
 }

@@ -3,8 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker, sightings};
-use firedrill_core::history::{History, Item, SystemView};
+use firedrill_check::{CheckAccumulator, Checker, Monitor, describe, register_checker};
+use firedrill_core::{
+    base::Nanos,
+    history::{History, Input, Item, Name, Sighting, SystemView},
+};
 
 use crate::history::{Memberships, Notice, memberships};
 
@@ -24,51 +27,58 @@ impl Checker for CrossUserLeak {
         "users receive nothing from conversations that they were never part of"
     }
 
+    fn monitor(&self) -> Option<Monitor> {
+        // Only the final read shows who was in a group. Until then: how often each user saw it, and the first time.
+        let mut in_groups: BTreeMap<(Name, u64), (u64, Nanos, String)> = BTreeMap::new();
+        Some(Box::new(move |input, _, system, tally| match input {
+            Input::Sighting(sighting) => {
+                let (Some((user, _)), Some(item)) = (sighting.observer(), &sighting.write) else {
+                    return;
+                };
+                if item.group {
+                    let seen = in_groups.entry((item.log.clone(), user));
+                    seen.or_insert_with(|| (0, sighting.at, describe_leak(item, sighting, user)))
+                        .0 += 1;
+                } else if !item.recipients.is_empty() {
+                    tally.add_assertions(1);
+                    if !item.recipients.contains(&user) && item.author != user {
+                        tally.violated(sighting.at, || describe_leak(item, sighting, user));
+                    }
+                }
+            }
+            Input::End => {
+                let memberships = memberships(system);
+                for ((log, user), (count, at, text)) in &in_groups {
+                    let Some(group) = memberships.get(log.as_str()) else {
+                        continue;
+                    };
+                    tally.add_assertions(*count);
+                    if !group.was_member(*user) {
+                        (0..*count).for_each(|_| tally.violated(*at, || text.clone()));
+                    }
+                }
+            }
+            _ => {}
+        }))
+    }
+
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no user received a message with known recipients");
-        let memberships = memberships(system);
-        for sighting in sightings(system) {
-            let (Some(user), Some(item)) = (sighting.user, sighting.item.and_then(|item| system.items.get(&item)))
-            else {
-                continue;
-            };
-            match is_participant(&memberships, item, user) {
-                Some(true) => tally.add_assertions(1),
-                Some(false) => {
-                    tally.add_assertions(1);
-                    tally.violated(sighting.at, || {
-                        format!(
-                            "{} was {}, but user {user} is not a participant",
-                            describe::message(item),
-                            sighting.describe()
-                        )
-                    });
-                }
-                None => {}
-            }
-        }
-        check_notifications(system, &memberships, tally);
+        check_notifications(system, &memberships(system), tally);
     }
 }
 
-/// Returns whether `user` is a participant in the item's conversation, or `None` if the participants are unknown.
-fn is_participant(memberships: &Memberships, item: &Item, user: u64) -> Option<bool> {
-    if item.group {
-        return Some(memberships.get(item.log.as_str())?.was_member(user));
-    }
-    (!item.recipients.is_empty()).then(|| item.recipients.contains(&user) || item.author == user)
+fn describe_leak(item: &Item<'_>, sighting: &Sighting<'_>, user: u64) -> String {
+    let (message, seen) = (describe::message(item), describe::sighting(sighting));
+    format!("{message} was {seen}, but user {user} is not a participant")
 }
 
 fn check_notifications(system: &SystemView, memberships: &Memberships, tally: &mut CheckAccumulator) {
     let mut pairs = Pairs::new();
-    for item in system
-        .items
-        .values()
-        .filter(|item| !item.group && !item.recipients.is_empty())
-    {
-        let pair = pairs.entry(&item.log).or_default();
-        pair.insert(item.author);
-        pair.extend(item.recipients.iter());
+    for (log, author, recipients, is_group) in system.conversations() {
+        if !is_group && !recipients.is_empty() {
+            pairs.entry(log).or_default().extend(recipients.iter().chain([&author]));
+        }
     }
     for notification in &system.notifications {
         let Some(Notice::Change { log, .. } | Notice::Receipt { log, .. }) = notification.notice.get() else {

@@ -116,15 +116,13 @@ impl Checker for EarlyReceipt {
                     )
                 });
             }
-            let item = log
-                .message_at(report.delivered)
-                .and_then(|item| system.items.get(&item));
+            let item = log.message_at(report.delivered).and_then(|item| system.item(item));
             if let Some(item) = item.filter(|item| item.sent > report.at) {
                 tally.violated(report.at, || {
                     format!(
                         "{}, but {} at that position had not been sent yet",
                         report.describe("received", report.delivered),
-                        describe::message(item)
+                        describe::message(&item)
                     )
                 });
             }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
 use firedrill_core::{
     base::Nanos,
-    history::{Delivery, History, SessionChange, SystemView},
+    history::{History, SessionChange, SystemView},
 };
 
 use crate::history::{Answer, QueryResult};
@@ -36,13 +36,6 @@ impl Checker for GhostOnline {
         if paused.is_empty() {
             return;
         }
-        let mut deliveries: BTreeMap<(u64, u32), Vec<Delivery<'_>>> = BTreeMap::new();
-        for delivery in system.deliveries() {
-            let key = (delivery.user, delivery.device);
-            if paused.contains_key(&key) {
-                deliveries.entry(key).or_default().push(delivery);
-            }
-        }
         for query in system.events::<QueryResult>() {
             let Answer::Presence { user, devices } = &query.answer else {
                 continue;
@@ -60,8 +53,8 @@ impl Checker for GhostOnline {
                     continue;
                 }
                 tally.violated(query.ended, || {
-                    let list = deliveries.get(&key).map_or(&[][..], Vec::as_slice);
-                    let undelivered = list.iter().find(|delivery| {
+                    let own = system.deliveries_in(Nanos(0)..query.began);
+                    let undelivered = own.filter(|it| (it.user, it.device) == key).find(|delivery| {
                         let due = delivery
                             .item
                             .acked
@@ -69,7 +62,7 @@ impl Checker for GhostOnline {
                         due && delivery.delivered.is_none_or(|shown| shown > query.ended)
                     });
                     let lost = undelivered.map_or_else(String::new, |delivery| {
-                        format!(", while {} was undelivered", describe::message(delivery.item))
+                        format!(", while {} was undelivered", describe::message(&delivery.item))
                     });
                     format!(
                         "{} was reported online at {}, but had been unresponsive since {}{lost}",

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use firedrill_check::{CheckAccumulator, Checker, DeliveryIndex, DeliveryStatus, describe, register_checker};
 use firedrill_core::history::{CommitStatus, History, SystemView};
 
-use super::membership_leak::membership_spans;
+use super::membership_leak::{group_logs, membership_spans};
 use crate::history::memberships;
 
 pub(crate) struct MissedAfterJoin;
@@ -25,12 +25,14 @@ impl Checker for MissedAfterJoin {
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was sent to a group after a user joined it");
         let mut message_positions: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+        if group_logs(system).is_empty() {
+            return;
+        }
         for item in system
-            .items
-            .values()
+            .items()
             .filter(|item| item.group && item.commit_status == CommitStatus::Committed)
         {
-            message_positions.entry(&item.log).or_default().extend(item.position);
+            message_positions.entry(item.log).or_default().extend(item.position);
         }
         for positions in message_positions.values_mut() {
             positions.sort_unstable();
@@ -41,7 +43,7 @@ impl Checker for MissedAfterJoin {
         let memberships = memberships(system);
         let index = DeliveryIndex::of(history, system);
         for delivery in system.deliveries().filter(|it| it.is_due()) {
-            let item = delivery.item;
+            let item = &delivery.item;
             let Some(group) = item.group.then(|| memberships.get(item.log.as_str())).flatten() else {
                 continue;
             };

@@ -88,7 +88,7 @@ struct ContactIndex {
 impl ContactIndex {
     fn of(system: &SystemView) -> Self {
         let mut index = Self::default();
-        for attempt in &system.attempts {
+        for attempt in system.attempts_with_subject() {
             match attempt.subject.get() {
                 Some(ChatSubject::Import { user, phones, .. })
                     if matches!(attempt.outcome, Outcome::Ok | Outcome::Unknown) =>

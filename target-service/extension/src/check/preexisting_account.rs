@@ -30,8 +30,7 @@ impl Checker for PreexistingAccount {
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         let signed_up = || {
             system
-                .attempts
-                .iter()
+                .attempts_with_subject()
                 .filter_map(|it| match it.subject.get::<ChatSubject>()? {
                     ChatSubject::Account { phone, created, .. } => Some((phone.as_str(), *created, it)),
                     _ => None,

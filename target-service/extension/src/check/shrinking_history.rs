@@ -36,17 +36,26 @@ impl Checker for ShrinkingHistory {
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no session queried anything that it had seen before");
         let mut told: BTreeMap<Session, Vec<&QueryResult>> = BTreeMap::new();
-        for it in system.events::<QueryResult>() {
+        // The stored marks are the harness's own query.
+        for it in system
+            .events::<QueryResult>()
+            .filter(|it| !matches!(it.answer, Answer::StoredMarks { .. }))
+        {
             told.entry((it.session, it.user, it.device)).or_default().push(it);
         }
-        let mut shown: BTreeMap<Session, SeenPositions<'_>> = BTreeMap::new();
-        for it in system.delivered.iter().filter(|it| !it.repeated_on_wire) {
-            if !told.contains_key(&(it.session, it.user, it.device)) {
-                continue;
-            }
-            let seen = shown.entry((it.session, it.user, it.device)).or_default();
-            seen.entry(&it.log).or_default().push((it.at, it.position));
+        if told.is_empty() {
+            return;
         }
+        let mut shown: BTreeMap<Session, SeenPositions<'_>> = BTreeMap::new();
+        system.for_each_arrived_item(|arrivals| {
+            for it in arrivals.iter().filter(|it| !it.repeated_on_wire) {
+                let session = (it.device.session, it.device.user, it.device.device);
+                if told.contains_key(&session) {
+                    let seen = shown.entry(session).or_default();
+                    seen.entry(it.log).or_default().push((it.at, it.position));
+                }
+            }
+        });
         let groups = group_logs(system);
         let memberships = memberships(system);
         for (session, answers) in &told {

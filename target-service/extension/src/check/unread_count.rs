@@ -30,14 +30,15 @@ impl Checker for UnreadCount {
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no unread count was reported for a conversation with a complete final read");
-        if system.events::<QueryResult>().next().is_none() {
+        if !system
+            .events::<QueryResult>()
+            .any(|it| matches!(it.answer, Answer::Threads { .. }))
+        {
             return;
         }
         let final_logs = FinalLog::of(system);
-        let idle_since = (!history.has_event(HarnessKind::NotDrained)).then(|| {
-            let shown = system.delivered.last().map(|it| it.at);
-            shown.unwrap_or_default().max(history.load_end())
-        });
+        let idle_since =
+            (!history.has_event(HarnessKind::NotDrained)).then(|| system.last_arrival.max(history.load_end()));
         let expected_positions = idle_since.map(|_| last_expected_positions(system)).unwrap_or_default();
         for query in system.events::<QueryResult>() {
             let Answer::Threads { current, more, threads } = &query.answer else {
@@ -82,13 +83,12 @@ impl Checker for UnreadCount {
 fn last_expected_positions(system: &SystemView) -> BTreeMap<u64, BTreeMap<&str, u64>> {
     let mut last: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
     for item in system
-        .items
-        .values()
+        .items()
         .filter(|item| item.commit_status == CommitStatus::Committed)
     {
         let Some(position) = item.position else { continue };
-        for user in item.recipients.iter() {
-            let known = last.entry(*user).or_default().entry(&item.log).or_default();
+        for user in item.recipients {
+            let known = last.entry(*user).or_default().entry(item.log).or_default();
             *known = (*known).max(position);
         }
     }

@@ -28,18 +28,13 @@ impl HistoryExtension for ChatHistory {
         &["GROUP_FULL", "NOT_MEMBER", "NO_SUCH_CONVERSATION"]
     }
 
-    fn index(&self, system: &mut SystemView) {
+    fn finish(&self, system: &mut SystemView) {
         system.reports_digests |= system.kind == "messaging";
         // The recipients of a group message are the members at its position.
-        let groups = memberships(system);
-        if groups.is_empty() {
-            return;
-        }
-        for item in system.items.values_mut().filter(|item| item.group) {
-            if let (Some(group), Some(position)) = (groups.get(item.log.as_str()), item.position) {
-                item.recipients = group.members_at(position).collect();
-            }
-        }
+        let groups = memberships(system).into_iter();
+        system.group_members = groups
+            .map(|(log, group)| (log, group.members_after_changes()))
+            .collect();
     }
 }
 

@@ -2,7 +2,7 @@
 
 use firedrill_core::{
     base::Nanos,
-    history::{ClientRead, CustomChange, CustomEvent, CustomNotice, ReadBack, ReadItem, register_payload},
+    history::{ClientRead, CustomChange, CustomEvent, CustomNotice, ReadItem, StoredRead, register_payload},
 };
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +64,7 @@ impl CustomChange for GroupChange {}
 register_payload!(GroupChange as CustomChange, "create", "add", "join", "leave", "remove");
 
 /// Returns the membership changes that a read found, in log order.
-pub fn group_changes(read: &ReadBack) -> impl Iterator<Item = &GroupChange> {
+pub fn group_changes(read: &StoredRead) -> impl Iterator<Item = &GroupChange> {
     read.changes.iter().filter_map(|change| change.get())
 }
 

@@ -250,7 +250,11 @@ fn settings(value: serde_json::Value) -> serde_json::Map<String, serde_json::Val
 /// Asserts that no check finds a violation in the recording, and that the `decided` ones pass.
 fn assert_passes(recorder: &Recorder, decided: &[&str]) -> History {
     let history = History::new(recorder.recorded().header, recorder.recorded().events);
-    let findings: Vec<Finding> = firedrill_check::evaluate(&history, firedrill_check::all());
+    let findings: Vec<Finding> = firedrill_check::evaluate(
+        recorder.recorded().header,
+        recorder.recorded().events,
+        firedrill_check::all(),
+    );
     assert!(findings.iter().all(|it| it.violated == 0), "{findings:#?}");
     for name in decided {
         let found = findings.iter().find(|it| it.name == *name).unwrap();

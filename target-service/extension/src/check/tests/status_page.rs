@@ -53,8 +53,7 @@ fn outage_events(page: impl Fn(u64) -> Option<PageHealth>) -> Vec<Event> {
 }
 
 fn run_check(page: impl Fn(u64) -> Option<PageHealth>) -> Finding {
-    let history = History::new(header(), outage_events(page));
-    evaluate(&history, &[&FalseAllClear]).remove(0)
+    evaluate(header(), outage_events(page), &[&FalseAllClear]).remove(0)
 }
 
 /// A correct status page that takes three seconds to detect the outage and two to confirm recovery.
@@ -110,14 +109,13 @@ fn silent_page_fails_but_one_lost_response_passes() {
 
 #[test]
 fn not_exercised_without_an_outage() {
-    let history = |events| History::new(header(), events);
     let chat = ChatFixture::of(4);
     let mut events = chat.finish();
-    let without = evaluate(&history(events.clone()), &[&FalseAllClear]).remove(0);
+    let without = evaluate(header(), events.clone(), &[&FalseAllClear]).remove(0);
     assert_eq!(without.verdict, Verdict::NotExercised);
     assert!(without.reason.is_some_and(|reason| reason.contains("no status page")));
     events.extend((0..160).map(|n| page_sample(n * 250, Some(PageHealth::AllClear))));
-    let healthy = evaluate(&history(events), &[&FalseAllClear]).remove(0);
+    let healthy = evaluate(header(), events, &[&FalseAllClear]).remove(0);
     assert_eq!(healthy.verdict, Verdict::NotExercised, "{healthy:?}");
 }
 
@@ -130,7 +128,7 @@ fn all_clear_during_long_stall_fails() {
         };
         let mut events = script.events();
         events.extend((0..60).map(|n| page_sample(n * 250, Some(PageHealth::AllClear))));
-        evaluate(&History::new(script.header(), events), &[&FalseAllClear]).remove(0)
+        evaluate(script.header(), events, &[&FalseAllClear]).remove(0)
     };
     let found = stalled_until(5500);
     assert_eq!(

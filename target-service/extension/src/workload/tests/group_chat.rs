@@ -64,8 +64,7 @@ async fn group_load_covers_all_changes_and_reaches_members() {
     let system = &history.systems["main"];
     assert!(memberships(system).len() > 2, "users created additional groups");
     let posted: Vec<_> = system
-        .items
-        .values()
+        .items()
         .filter(|item| item.group && item.acked.is_some())
         .collect();
     assert!(posted.len() > 100);
