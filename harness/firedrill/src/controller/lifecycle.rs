@@ -161,7 +161,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         plan,
         clock,
         analysis: LiveAnalysis::new(recorder.clone()),
-        recorder,
+        recorder: recorder.clone(),
         fail_fast,
         deployments: Vec::new(),
         channels,
