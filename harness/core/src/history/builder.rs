@@ -423,8 +423,18 @@ fn pass_on(
 fn replay_final_reads(history: &mut History, name: &str, observer: &mut Observer<'_>) {
     let system = &history.systems[name];
     let (mut evidence, mut batch) = (super::reads::ReadEvidence::default(), Vec::new());
+    // Each read keeps its order, but they take turns by item id, so that the writes they look up are in the cache.
+    let mut chunks = Vec::new();
     for (order, read) in (system.streams.len()..).zip(system.final_reads().into_values()) {
-        for found in read.items() {
+        let mut reached = None;
+        for chunk in read.chunks() {
+            reached = reached.max(chunk.clone().take(8).filter_map(|it| it.item).min());
+            chunks.push((reached, order, read, chunk));
+        }
+    }
+    chunks.sort_by_key(|it| it.0);
+    for (_, order, read, chunk) in chunks {
+        for found in chunk {
             let Some(item) = found.item else { continue };
             let entry = ReadItem {
                 position: found.position,

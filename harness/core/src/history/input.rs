@@ -18,7 +18,7 @@ pub enum Input<'a> {
     },
     /// A message was delivered or read. This waits for the last attempt of its write.
     Sighting(&'a Sighting<'a>),
-    /// An entry of a final read, in log order. These come last, and each has been a [`Input::Sighting`] before.
+    /// An entry of a final read. Those of one log are in order. These come last, and each has been a [`Input::Sighting`] before.
     Stored(&'a Sighting<'a>),
     /// A notification arrived.
     Notification(&'a Device, &'a Notification),

@@ -1,10 +1,6 @@
 //! The table of operations. Each has one row, into which its attempts are merged; a write's row also describes its item.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    ops::Range,
-    time::Duration,
-};
+use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
 
 use smallvec::SmallVec;
 
@@ -255,7 +251,7 @@ impl Operations {
             from: intended.start,
             to: last,
             blocks,
-            rows: VecDeque::new(),
+            runs: Vec::new(),
         }
     }
 }
@@ -268,7 +264,8 @@ struct Scan<'a> {
     to: Option<Nanos>,
     /// The remaining blocks with their earliest scheduled time, the latest first.
     blocks: Vec<(Nanos, usize)>,
-    rows: VecDeque<Row>,
+    /// The remaining rows of each decoded block, the latest first. None is empty.
+    runs: Vec<Vec<Row>>,
 }
 
 impl Iterator for Scan<'_> {
@@ -276,30 +273,51 @@ impl Iterator for Scan<'_> {
 
     #[inline]
     fn next(&mut self) -> Option<Row> {
-        while let Some((_, index)) = self
-            .blocks
-            .pop_if(|(earliest, _)| self.rows.front().is_none_or(|it| it.intended >= *earliest))
-        {
-            self.load(index);
+        loop {
+            let heads = self
+                .runs
+                .iter()
+                .enumerate()
+                .filter_map(|(index, run)| Some((index, run.last()?)));
+            let first = heads
+                .min_by(|a, b| self.order(a.1, b.1))
+                .map(|(index, row)| (index, row.intended));
+            if let Some((_, block)) = self
+                .blocks
+                .pop_if(|(earliest, _)| first.is_none_or(|(_, at)| at >= *earliest))
+            {
+                self.load(block);
+                continue;
+            }
+            let (index, _) = first?;
+            return match self.runs[index].len() {
+                1 => self.runs.swap_remove(index).pop(),
+                _ => self.runs[index].pop(),
+            };
         }
-        self.rows.pop_front()
     }
 }
 
 impl Scan<'_> {
+    #[inline]
+    fn order(&self, a: &Row, b: &Row) -> Ordering {
+        let class = |row: &Row| self.operations.classes[row.class as usize];
+        (a.intended, a.id)
+            .cmp(&(b.intended, b.id))
+            .then_with(|| class(a).cmp(&class(b)))
+    }
+
     fn load(&mut self, block: usize) {
-        self.operations.rows.blocks[block].for_each(|columns| {
+        let block = &self.operations.rows.blocks[block];
+        let mut rows = Vec::with_capacity(block.len_max());
+        block.for_each(|columns| {
             let row = Row::decode(columns);
             if row.intended >= self.from && self.to.is_none_or(|to| row.intended < to) {
-                self.rows.push_back(row);
+                rows.push(row);
             }
         });
-        let class = |row: &Row| self.operations.classes[row.class as usize];
-        self.rows.make_contiguous().sort_by(|a, b| {
-            (a.intended, a.id)
-                .cmp(&(b.intended, b.id))
-                .then_with(|| class(a).cmp(&class(b)))
-        });
+        rows.sort_by(|a, b| self.order(b, a));
+        self.runs.extend((!rows.is_empty()).then_some(rows));
     }
 }
 

@@ -56,20 +56,23 @@ impl StoredRead {
     }
 
     /// Returns the entries, in log order.
-    pub fn items(&self) -> impl DoubleEndedIterator<Item = Found> + Clone {
-        self.chunks
-            .iter()
-            .flat_map(Packed::rows)
-            .map(|[position, author, item, kind]| Found {
+    pub fn items(&self) -> impl Iterator<Item = Found> + Clone {
+        self.chunks().flatten()
+    }
+
+    pub(super) fn chunks(&self) -> impl Iterator<Item = impl Iterator<Item = Found> + Clone> + Clone {
+        self.chunks.iter().map(|chunk| {
+            chunk.rows().map(|[position, author, item, kind]| Found {
                 position,
                 author,
                 item: (kind > 0).then_some(item),
                 is_repeat: kind == 2,
             })
+        })
     }
 
     /// Returns the item ids in log order, each once.
-    pub fn ids(&self) -> impl DoubleEndedIterator<Item = u64> + Clone {
+    pub fn ids(&self) -> impl Iterator<Item = u64> + Clone {
         self.items().filter(|it| !it.is_repeat).filter_map(|it| it.item)
     }
 

@@ -130,7 +130,7 @@ impl<const N: usize> Packed<N> {
         row
     }
 
-    pub(super) fn rows(&self) -> impl DoubleEndedIterator<Item = [u64; N]> + Clone {
+    pub(super) fn rows(&self) -> impl Iterator<Item = [u64; N]> + Clone {
         (0..self.len).map(|index| self.row(index))
     }
 
@@ -159,6 +159,11 @@ pub(super) struct Block<const N: usize> {
 }
 
 impl<const N: usize> Block<N> {
+    /// Returns an upper limit of the number of rows.
+    pub(super) fn len_max(&self) -> usize {
+        self.packed.as_ref().map_or(0, |it| it.len) + self.unpacked.len()
+    }
+
     /// Passes the rows to `each`, sorted by key.
     pub(super) fn for_each(&self, mut each: impl FnMut([u64; N])) {
         if let Some(packed) = self.packed.as_ref().filter(|_| self.unpacked.is_empty()) {
