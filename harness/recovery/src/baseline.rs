@@ -84,7 +84,9 @@ impl Baseline {
 
     /// Returns whether the system failed the operation or held it up, even if only within `p99_max`.
     pub(crate) fn is_held(&self, sample: &Sample<'_>) -> bool {
-        !sample.ok || sample.latency().saturating_sub(sample.lag) > self.normal_latency()
+        let latency = sample.latency().saturating_sub(sample.lag);
+        // The first comparison is cheaper, and settles most samples.
+        !sample.ok || (latency > self.p99.min(self.p99_max) && latency > self.normal_latency())
     }
 
     /// Returns whether the operation is bad only because of the harness's own lag, which says nothing about the system.

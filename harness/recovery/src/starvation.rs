@@ -4,9 +4,9 @@
 //! A series may be sparse, so a few bad operations in a row can be chance. They count as one interruption only if that
 //! is improbable, given how the other operations on their shard fared at the same times.
 
-use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, ops::Range, ptr, time::Duration};
 
-use firedrill_core::base::{LookupMap, Nanos, millis};
+use firedrill_core::base::{LookupMap, Nanos, millis, sort_nearly_sorted};
 
 use crate::{
     baseline::Baseline,
@@ -188,10 +188,19 @@ impl<'a> Series<'a> {
         if affected.is_empty() {
             return found;
         }
-        let mut shards = Shards::new();
+        let (mut shards, mut known) = (Shards::new(), LookupMap::default());
         for (index, sample) in samples.iter().enumerate() {
             shards.entry(sample.shard).or_default().push(index);
-            for number in keys(sample).iter().flatten().filter_map(|key| numbers.get(key)) {
+            // Addresses hash faster than texts, and few combinations of them occur.
+            let names = [Some(sample.shard), sample.log, sample.node].map(|it| it.map(ptr::from_ref));
+            let shared = known.entry((names, sample.probe)).or_insert_with(|| {
+                keys(sample).map(|key| numbers.get(&key.filter(|it| !matches!(it, Key::Session(_)))?).copied())
+            });
+            for number in shared
+                .iter()
+                .flatten()
+                .chain(numbers.get(&Key::Session(sample.session)))
+            {
                 affected[*number].1.push(index);
             }
         }
@@ -395,7 +404,7 @@ impl<'a> OneSeries<'a, '_> {
     fn starvations(&self, runs: Vec<(Range<usize>, Evidence)>, held: &Flags, found: &mut Vec<Starvation<'a>>) {
         let all = (0..self.indexes.len()).map(|position| self.at(position));
         let mut successes: Vec<&Sample<'_>> = all.filter(|s| s.ok).collect();
-        successes.sort_by_key(|s| s.done);
+        sort_nearly_sorted(&mut successes, |s| s.done);
         let gap_of = |at: Nanos| successes.partition_point(|s| s.done <= at);
         let ends = |gap: usize| {
             (

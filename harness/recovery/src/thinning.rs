@@ -133,31 +133,28 @@ pub(crate) fn count_between(samples: &[Sample<'_>], from: Nanos, to: Nanos) -> u
 
 /// The state of one series.
 #[derive(Default)]
-struct Track<'a> {
-    /// The latest sample, unless it is known to be kept.
-    spare: Option<Sample<'a>>,
+struct Track {
+    /// Where [`Thinner::latest`] has its latest sample, unless that is known to be kept.
+    spare: Option<usize>,
     /// Samples are kept up to the first one that is scheduled after this time.
     wanted: Option<Nanos>,
     span: (Nanos, Nanos),
     count: usize,
 }
 
-impl<'a> Track<'a> {
+impl Track {
     /// Returns whether the sample must be kept.
-    fn add(&mut self, sample: &Sample<'a>, is_kept: bool) -> bool {
-        self.span = (
-            if self.count == 0 { sample.intended } else { self.span.0 },
-            sample.intended,
-        );
+    fn add(&mut self, intended: Nanos, slot: usize, is_kept: bool) -> bool {
+        self.span = (if self.count == 0 { intended } else { self.span.0 }, intended);
         self.count += 1;
         let is_wanted = self.wanted.is_some();
-        self.wanted.take_if(|until| sample.intended > *until);
-        self.spare = (!is_kept && !is_wanted).then_some(*sample);
+        self.wanted.take_if(|until| intended > *until);
+        self.spare = (!is_kept && !is_wanted).then_some(slot);
         is_wanted
     }
 
-    fn keep(&mut self, until: Nanos, kept: &mut Vec<Sample<'a>>) {
-        kept.extend(self.spare.take());
+    fn keep<'a>(&mut self, until: Nanos, latest: &[Sample<'a>], kept: &mut Vec<Sample<'a>>) {
+        kept.extend(self.spare.take().map(|slot| latest[slot]));
         self.wanted = self.wanted.max(Some(until));
     }
 }
@@ -259,11 +256,15 @@ impl<'a> Shard<'a> {
 struct Route {
     shard: usize,
     tracks: Vec<usize>,
+    /// Its place in [`Thinner::latest`].
+    slot: usize,
 }
 
 /// The samples of one session on one shard.
 struct Client<'a> {
     track: usize,
+    /// Its place in [`Thinner::latest`].
+    slot: usize,
     /// The slowest since the last edge, other than a probe.
     slowest: Option<Sample<'a>>,
 }
@@ -278,10 +279,12 @@ pub(crate) struct Thinner<'a> {
     edges: Vec<Nanos>,
     /// In any order and with repetitions. Until the end, `dropped` holds the rank.
     kept: Vec<Sample<'a>>,
-    all: Track<'a>,
+    /// The latest sample of each route and client.
+    latest: Vec<Sample<'a>>,
+    all: Track,
     operations: usize,
     next_stride: Nanos,
-    tracks: Vec<Track<'a>>,
+    tracks: Vec<Track>,
     shards: Vec<Shard<'a>>,
     routes: Vec<Route>,
     clients: Vec<Client<'a>>,
@@ -339,12 +342,15 @@ impl<'a> Thinner<'a> {
         let shard = &mut self.shards[route.shard];
         if shard.has_paused(now) {
             shard.keep_latest(1);
-            self.all.keep(now, &mut self.kept);
+            self.all.keep(now, &self.latest, &mut self.kept);
         }
-        is_kept |= self.all.add(sample, is_kept);
-        for track in route.tracks.iter().chain([&client.track]) {
-            is_kept |= self.tracks[*track].add(sample, is_kept);
+        is_kept |= self.all.add(now, route.slot, is_kept);
+        for track in &route.tracks {
+            is_kept |= self.tracks[*track].add(now, route.slot, is_kept);
         }
+        is_kept |= self.tracks[client.track].add(now, client.slot, is_kept);
+        self.latest[route.slot] = *sample;
+        self.latest[client.slot] = *sample;
         let is_slower = |it: &Sample<'_>| sample.done.0 + it.intended.0 > it.done.0 + now.0;
         if !sample.probe && client.slowest.as_ref().is_none_or(is_slower) {
             client.slowest = Some(*sample);
@@ -356,7 +362,7 @@ impl<'a> Thinner<'a> {
     fn advance(&mut self, now: Nanos) {
         let reach = now.plus(self.normal_latency);
         while let Some(edge) = self.distant_edges.pop_if(|edge| *edge <= reach) {
-            self.all.keep(edge.plus(self.p99), &mut self.kept);
+            self.all.keep(edge.plus(self.p99), &self.latest, &mut self.kept);
         }
         while self.edges.pop_if(|edge| *edge <= now).is_some() {
             let slowest = self.clients.iter_mut().filter_map(|it| it.slowest.take());
@@ -377,15 +383,19 @@ impl<'a> Thinner<'a> {
     fn keep_around(&mut self, route: usize, client: usize, until: Nanos) {
         let route = &self.routes[route];
         for track in route.tracks.iter().chain([&self.clients[client].track]) {
-            self.tracks[*track].keep(until, &mut self.kept);
+            self.tracks[*track].keep(until, &self.latest, &mut self.kept);
         }
-        self.all.keep(until, &mut self.kept);
+        self.all.keep(until, &self.latest, &mut self.kept);
         self.shards[route.shard].keep(until, &mut self.kept);
     }
 
     /// Returns the sample's route and client.
     fn locate(&mut self, sample: &Sample<'a>) -> (usize, usize) {
         let mut track = |key| index_of(&mut self.track_of, key, &mut self.tracks, Track::default);
+        let mut slot = || {
+            self.latest.push(*sample);
+            self.latest.len() - 1
+        };
         let id = |name: Option<&Name>| name.map_or(0, |it| u64::from(it.id()) + 1);
         let key = (
             id(sample.log) << 32 | id(sample.node),
@@ -394,6 +404,7 @@ impl<'a> Thinner<'a> {
         let route = index_of(&mut self.route_of, key, &mut self.routes, || {
             let series = keys(sample).into_iter().flatten();
             Route {
+                slot: slot(),
                 shard: index_of(&mut self.shard_of, sample.shard.id(), &mut self.shards, || {
                     Shard::new(sample)
                 }),
@@ -406,6 +417,7 @@ impl<'a> Thinner<'a> {
         let key = (sample.session, self.routes[route].shard);
         let client = index_of(&mut self.client_of, key, &mut self.clients, || Client {
             track: track(Key::Session(sample.session)),
+            slot: slot(),
             slowest: None,
         });
         (route, client)
@@ -425,7 +437,7 @@ impl<'a> Thinner<'a> {
         for (index, sample) in (0..).zip(&mut kept) {
             sample.dropped -= index;
         }
-        let total = |track: &Track<'_>| (track.count, track.span.1.since(track.span.0));
+        let total = |track: &Track| (track.count, track.span.1.since(track.span.0));
         let series = self.track_of.into_iter();
         let totals = Totals {
             operations: Some(self.operations),
