@@ -1,6 +1,7 @@
 //! Runs the checkers on valid and on mutated histories. Each mutation names the check that must catch it.
 
 mod blast_radius;
+mod live;
 mod node_recovery;
 mod ownership;
 mod restore;

@@ -195,13 +195,6 @@ impl Analyzer {
         });
     }
 
-    /// Lets time pass without an event. Everything that was recorded before `now` must have been observed.
-    pub fn advance(&mut self, now: Nanos) {
-        self.builder.advance(now, &mut |history, system, input| {
-            self.checks.observe(history, system, input)
-        });
-    }
-
     /// Returns the violations since the last call, see [`Checks::take_violations`].
     pub fn take_violations(&mut self) -> Vec<Violated> {
         self.checks.take_violations()

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Upper bound on a retry delay requested by the system.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
 /// A scheduled operation.
 #[derive(Clone, Debug)]

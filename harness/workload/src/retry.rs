@@ -27,6 +27,15 @@ pub fn back_off(spec: &RetrySpec, attempt: u32, retry_after: Option<Duration>, r
     retry_after.unwrap_or_default() + drawn
 }
 
+impl RetrySpec {
+    /// Returns the longest pause before a retry, including one that the system asks for, in milliseconds.
+    #[must_use]
+    pub const fn backoff_max_ms(&self) -> u64 {
+        self.cap_ms
+            .saturating_add(crate::engine::RETRY_AFTER_MAX.as_secs() * 1000)
+    }
+}
+
 /// The retry budget of one load.
 #[derive(Clone, Debug)]
 pub struct RetryBudget {

@@ -33,13 +33,24 @@ impl Checker for Consensus {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut groups: LookupMap<String, GroupReports> = LookupMap::default();
+        // A restart can be recorded long after it happened, so these are judged at the end.
+        let mut decreases = Vec::new();
         Some(Monitor::new(move |input, history, system, tally| {
-            let Input::Observed(observed) = input else { return };
+            let observed = match input {
+                Input::Observed(observed) => observed,
+                Input::End => {
+                    return decreases
+                        .iter()
+                        .for_each(|it| check_decrease(history, system, it, tally));
+                }
+                _ => return,
+            };
             for group in observed.groups().iter().filter(|it| !it.term_inferred) {
                 let known = groups.entry(group.group.clone()).or_default();
                 let incarnation = incarnation(&history.restores(system), observed.at);
                 known.check_one_leader_per_term(incarnation, observed, group, tally);
-                known.check_commit_monotonic(history, system, observed, group, tally);
+                tally.add_assertions(1);
+                decreases.extend(known.decrease(observed, group));
                 known.check_digests_match(observed, group, tally);
             }
         }))
@@ -90,50 +101,23 @@ impl GroupReports {
         }
     }
 
-    /// Checks that the commit index never decreases. A restarted process may report less until it catches up, and a
-    /// replica that moves back to a node starts empty.
-    fn check_commit_monotonic(
-        &mut self,
-        history: &History,
-        system: &SystemView,
-        observed: &Observed,
-        group: &GroupStatus,
-        tally: &mut CheckAccumulator,
-    ) {
-        let (node, known) = (
-            observed.node.as_str(),
-            self.commits.entry(observed.node.clone()).or_default(),
-        );
-        tally.add_assertions(1);
+    /// Notes a node's commit index, and returns how it fell if it did.
+    fn decrease(&mut self, observed: &Observed, group: &GroupStatus) -> Option<Decrease> {
+        let known = self.commits.entry(observed.node.clone()).or_default();
         // Status requests can overlap, so an older report may be recorded later.
         let earlier = known
             .iter()
-            .rfind(|(at, _)| *at <= observed.requested.unwrap_or(observed.at));
-        if let Some(&(earlier, before)) = earlier.filter(|(_, commit)| group.commit < *commit) {
-            let is_between = |at: &Nanos| earlier < *at && *at <= observed.at;
-            let mut processes = system
-                .processes
-                .iter()
-                .filter(|it| it.node == node && is_between(&it.at));
-            let has_restarted =
-                processes.any(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Ended { .. }));
-            let has_moved_in = || {
-                ownership::arrivals(history, system)
-                    .get(&(node, group.group.as_str()))
-                    .is_some_and(|it| it.iter().any(is_between))
-            };
-            if !has_restarted && !has_moved_in() {
-                tally.violated(observed.at, || {
-                    let [earlier, at] = [earlier, observed.at].map(describe::timestamp);
-                    format!(
-                        "{node} reported commit index {before} for {} at {earlier}, but {} at {at}",
-                        group.group, group.commit
-                    )
-                });
-            }
-        }
-        known.push_back((observed.at, group.commit));
+            .rfind(|(at, _)| *at <= observed.requested.unwrap_or(observed.at))
+            .copied();
+        let to = (observed.at, group.commit);
+        known.push_back(to);
         known.drain(..known.len().saturating_sub(OVERLAP_MAX));
+        earlier.filter(|from| to.1 < from.1).map(|from| Decrease {
+            node: observed.node.clone(),
+            group: group.group.clone(),
+            from,
+            to,
+        })
     }
 
     /// Checks that replicas report the same digest at the same applied index, whenever they report it.
@@ -154,6 +138,42 @@ impl GroupReports {
                 )
             });
         }
+    }
+}
+
+/// Two reports of a node, each with its time and commit index.
+struct Decrease {
+    node: String,
+    group: String,
+    from: (Nanos, u64),
+    to: (Nanos, u64),
+}
+
+/// Checks that the commit index never decreases. A restarted process may report less until it catches up, and a replica
+/// that moves back to a node starts empty.
+fn check_decrease(history: &History, system: &SystemView, decrease: &Decrease, tally: &mut CheckAccumulator) {
+    let Decrease {
+        node,
+        group,
+        from: (earlier, before),
+        to: (at, after),
+    } = decrease;
+    let is_between = |time: &Nanos| earlier < time && time <= at;
+    let mut processes = system
+        .processes
+        .iter()
+        .filter(|it| it.node == *node && is_between(&it.at));
+    let has_restarted = processes.any(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Ended { .. }));
+    let has_moved_in = || {
+        ownership::arrivals(history, system)
+            .get(&(node.as_str(), group.as_str()))
+            .is_some_and(|it| it.iter().any(is_between))
+    };
+    if !has_restarted && !has_moved_in() {
+        tally.violated(*at, || {
+            let [earlier, at] = [*earlier, *at].map(describe::timestamp);
+            format!("{node} reported commit index {before} for {group} at {earlier}, but {after} at {at}")
+        });
     }
 }
 

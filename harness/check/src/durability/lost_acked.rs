@@ -84,7 +84,7 @@ impl DataLoss {
                 match (is_stored(&delivery.item), index.status(delivery).is_missing()) {
                     (Some(true), true) => loss.lost += 1,
                     (Some(true), false) => loss.unverified += 1,
-                    (None, true) => (loss.lost, loss.unverified) = (loss.lost + 1, loss.unverified - 1),
+                    (None, true) => (loss.lost, loss.unverified) = (loss.lost + 1, loss.unverified.saturating_sub(1)),
                     (None, false) | (Some(false), _) => {}
                 }
             }

@@ -7,9 +7,12 @@ use super::{
     Operation, Outcome, Phase, PhaseEvent, Phases, ProcessChange, ReadBack, ReadItem, STATUS_DELAY_GAUGE,
     SessionChange, SessionUpdate, Sighting, Source, StoredRead, Subject, SystemView, TraceIds, extension,
     fault_windows, migrations,
-    queue::{BATCH, Queue, Waiting},
+    queue::{BATCH, Patience, Queue, Waiting},
 };
-use crate::base::{Nanos, sort_nearly_sorted};
+use crate::{
+    base::{Nanos, sort_nearly_sorted},
+    plan::RecordedLoad,
+};
 
 /// Waiting events are passed on at multiples of this interval, in the events' own time.
 const ROUND: Duration = Duration::from_millis(100);
@@ -37,7 +40,7 @@ pub struct HistoryBuilder {
     is_stale: bool,
     has_restore: bool,
     next_round: Nanos,
-    patience: Duration,
+    patience: Patience,
 }
 
 /// What the observer has yet to see of one system.
@@ -53,7 +56,13 @@ impl HistoryBuilder {
     /// Creates the state of a run without events.
     #[must_use]
     pub fn new(header: Header) -> Self {
-        let timeout = header.plan.loads.iter().map(|it| it.timeout_ms).max();
+        let longest =
+            |ms: fn(&RecordedLoad) -> u64| Duration::from_millis(header.plan.loads.iter().map(ms).max().unwrap_or(0));
+        let first = longest(|it| it.timeout_ms).saturating_add(WRITE_GRACE);
+        let patience = Patience {
+            first,
+            retry: first.saturating_add(longest(|it| it.backoff_max_ms)),
+        };
         let planned = header.plan.systems.clone();
         let mut builder = Self {
             history: History {
@@ -76,7 +85,7 @@ impl HistoryBuilder {
             is_stale: false,
             has_restore: false,
             next_round: Nanos(0),
-            patience: Duration::from_millis(timeout.unwrap_or(0)).saturating_add(WRITE_GRACE),
+            patience,
         };
         for planned in planned {
             let (system, _) = builder.system(&planned.name);
@@ -265,6 +274,9 @@ impl HistoryBuilder {
         entries: &mut dyn Iterator<Item = (&ReadItem, Source<'static>)>,
         observer: &mut Observer<'_>,
     ) {
+        if self.has_restore {
+            self.derive_timeline();
+        }
         let place = self.place_of(name);
         let (system, mut news, mut ready) = (&self.history.systems[name], Vec::new(), Vec::new());
         for (found, source) in entries {
@@ -297,9 +309,9 @@ impl HistoryBuilder {
         }
     }
 
-    /// Tells the builder that it is `now`, so that it passes on the events that have waited long enough.
+    /// Passes on the events that have waited long enough at `now`.
     #[inline]
-    pub fn advance(&mut self, now: Nanos, observer: &mut Observer<'_>) {
+    fn advance(&mut self, now: Nanos, observer: &mut Observer<'_>) {
         if now >= self.next_round {
             let round = Nanos(now.0 - now.0 % Nanos::from_duration(ROUND).0);
             self.next_round = round.plus(ROUND);

@@ -198,13 +198,16 @@ impl SystemView {
                 position.wrapping_sub(base[1]),
                 log.wrapping_sub(base[2]),
             ];
-            self.arrivals.rows.for_id(item, |row| {
-                count += u64::from(row[1] == device);
-                if row[1] == device && row[7] & REPEATED == 0 {
-                    added.earlier = added.earlier.max(Some(Nanos(row[3].wrapping_add(base[0]))));
+            for row in self.arrivals.rows.latest_first(item, device) {
+                count = count.max(row[2] + 1);
+                if row[7] & REPEATED == 0 {
+                    added.earlier.get_or_insert(Nanos(row[3].wrapping_add(base[0])));
                     is_first &= row[5] != log;
+                    if !is_first {
+                        break;
+                    }
                 }
-            });
+            }
             let flags = (u64::from(event.repeated_on_wire) * REPEATED) | (u64::from(is_first) * FIRST);
             self.arrivals
                 .rows

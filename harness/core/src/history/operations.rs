@@ -1,6 +1,11 @@
 //! The table of operations. Each has one row, into which its attempts are merged; a write's row also describes its item.
 
-use std::{cmp::Ordering, collections::BTreeMap, ops::Range, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap, binary_heap::PeekMut},
+    ops::Range,
+    time::Duration,
+};
 
 use smallvec::SmallVec;
 
@@ -239,6 +244,11 @@ impl Operations {
         found
     }
 
+    #[inline]
+    fn sort_key(&self, row: &Row) -> SortKey {
+        (row.intended, row.id, self.classes[row.class as usize])
+    }
+
     fn scan(&self, intended: Range<Nanos>) -> Scan<'_> {
         let last = (intended.end < ALWAYS.end).then_some(intended.end);
         let overlaps =
@@ -252,6 +262,7 @@ impl Operations {
             to: last,
             blocks,
             runs: Vec::new(),
+            heads: BinaryHeap::new(),
         }
     }
 }
@@ -264,49 +275,37 @@ struct Scan<'a> {
     to: Option<Nanos>,
     /// The remaining blocks with their earliest scheduled time, the latest first.
     blocks: Vec<(Nanos, usize)>,
-    /// The remaining rows of each decoded block, the latest first. None is empty.
+    /// The remaining rows of each decoded block, the latest first.
     runs: Vec<Vec<Row>>,
+    /// The sort key of each run's next row, with the index of the run.
+    heads: BinaryHeap<Reverse<(SortKey, usize)>>,
 }
+
+type SortKey = (Nanos, u64, Class);
 
 impl Iterator for Scan<'_> {
     type Item = Row;
 
     #[inline]
     fn next(&mut self) -> Option<Row> {
-        loop {
-            let heads = self
-                .runs
-                .iter()
-                .enumerate()
-                .filter_map(|(index, run)| Some((index, run.last()?)));
-            let first = heads
-                .min_by(|a, b| self.order(a.1, b.1))
-                .map(|(index, row)| (index, row.intended));
-            if let Some((_, block)) = self
-                .blocks
-                .pop_if(|(earliest, _)| first.is_none_or(|(_, at)| at >= *earliest))
-            {
-                self.load(block);
-                continue;
-            }
-            let (index, _) = first?;
-            return match self.runs[index].len() {
-                1 => self.runs.swap_remove(index).pop(),
-                _ => self.runs[index].pop(),
-            };
+        let is_due = |heads: &BinaryHeap<Reverse<(SortKey, usize)>>, at| heads.peek().is_none_or(|it| it.0.0.0 >= at);
+        while let Some((_, block)) = self.blocks.pop_if(|(earliest, _)| is_due(&self.heads, *earliest)) {
+            self.load(block);
         }
+        let mut head = self.heads.peek_mut()?;
+        let run = &mut self.runs[head.0.1];
+        match run.as_slice() {
+            [.., next, _] => head.0.0 = self.operations.sort_key(next),
+            _ => {
+                PeekMut::pop(head);
+                return std::mem::take(run).pop();
+            }
+        }
+        run.pop()
     }
 }
 
 impl Scan<'_> {
-    #[inline]
-    fn order(&self, a: &Row, b: &Row) -> Ordering {
-        let class = |row: &Row| self.operations.classes[row.class as usize];
-        (a.intended, a.id)
-            .cmp(&(b.intended, b.id))
-            .then_with(|| class(a).cmp(&class(b)))
-    }
-
     fn load(&mut self, block: usize) {
         let block = &self.operations.rows.blocks[block];
         let mut rows = Vec::with_capacity(block.len_max());
@@ -316,8 +315,12 @@ impl Scan<'_> {
                 rows.push(row);
             }
         });
-        rows.sort_by(|a, b| self.order(b, a));
-        self.runs.extend((!rows.is_empty()).then_some(rows));
+        rows.sort_by_key(|row| Reverse(self.operations.sort_key(row)));
+        if let Some(first) = rows.last() {
+            self.heads
+                .push(Reverse((self.operations.sort_key(first), self.runs.len())));
+            self.runs.push(rows);
+        }
     }
 }
 

@@ -21,6 +21,15 @@ pub(super) enum Waiting {
     Harness(HarnessKind),
 }
 
+/// How long a sighting waits for the next attempt of its write to be recorded.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Patience {
+    /// If there has been none.
+    pub(super) first: Duration,
+    /// After one that was not the last.
+    pub(super) retry: Duration,
+}
+
 /// The waiting events of one system. They are bounded by the rate and by the time for which [`Queue::release`] waits.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -51,7 +60,7 @@ impl Queue {
         &mut self,
         system: &SystemView,
         until: Nanos,
-        patience: Duration,
+        patience: Patience,
         each: &mut dyn FnMut(&[Input<'_>]),
     ) {
         if let Some(earliest) = self.events.range(self.sorted..).map(|it| it.0).min() {
@@ -93,7 +102,8 @@ impl Queue {
                         .1
                         .as_ref();
                     if !write.is_some_and(|it| it.is_settled) {
-                        if write.map_or(*at, |it| it.finished.max(*at)).plus(patience) > until {
+                        if write.map_or(at.plus(patience.first), |it| it.finished.max(*at).plus(patience.retry)) > until
+                        {
                             break;
                         }
                         self.abandoned.insert(item);

@@ -141,10 +141,7 @@ impl<const N: usize> Packed<N> {
         let guess = (id.saturating_sub(line.base) << SLOPE_SHIFT).checked_div(line.slope.cast_unsigned());
         let guess = usize::try_from(guess.unwrap_or(0)).unwrap_or(0);
         let first = search(self.len, guess, |index| self.value(index, 0) < id);
-        first
-            ..(first..self.len)
-                .find(|index| self.value(*index, 0) != id)
-                .unwrap_or(self.len)
+        first..search(self.len, first + 1, |index| self.value(index, 0) <= id)
     }
 }
 
@@ -252,6 +249,26 @@ impl<const N: usize> Table<N> {
         newer.iter().copied().for_each(each);
     }
 
+    /// Returns the rows that begin with these two columns, the highest key first. They must have been added in the order
+    /// of their keys, and be replaced only all at once.
+    #[inline]
+    pub(super) fn latest_first(&self, id: u64, second: u64) -> impl Iterator<Item = [u64; N]> {
+        let block = self.indexes.get(&(id / BLOCK_IDS)).map(|index| &self.blocks[*index]);
+        let newer = block.map_or(&[][..], |it| rows_of(&it.unpacked, id));
+        let newer = &newer[newer.partition_point(|it| it[1] < second)..newer.partition_point(|it| it[1] <= second)];
+        let packed = block
+            .and_then(|it| it.packed.as_ref())
+            .into_iter()
+            .flat_map(move |packed| {
+                let Range { start, end } = packed.range_of(id);
+                let count = search(end - start, 0, |index| packed.value(start + index, 1) <= second);
+                (start..start + count).rev().map(|index| packed.row(index))
+            });
+        let packed = packed.take_while(move |row| row[1] == second);
+        let is_current = move |row: &[u64; N]| newer.binary_search_by_key(&key(row), key).is_err();
+        newer.iter().rev().copied().chain(packed.filter(is_current))
+    }
+
     /// Starts a new round, and packs the blocks that have not changed in the last `idle_rounds`.
     pub(super) fn pack_idle(&mut self, idle_rounds: u64) {
         self.round += 1;
@@ -296,7 +313,7 @@ fn rows_of<const N: usize>(rows: &[[u64; N]], id: u64) -> &[[u64; N]] {
     };
     let guess = narrow(id - first) as usize * rows.len() / (narrow(last - first) as usize + 1);
     let later = &rows[search(rows.len(), guess, |index| rows[index][0] < id)..];
-    &later[..later.iter().take_while(|it| it[0] == id).count()]
+    &later[..search(later.len(), 1, |index| later[index][0] == id)]
 }
 
 #[cfg(test)]
@@ -329,6 +346,7 @@ mod tests {
                 table.for_id(id, |row| found.push(row));
                 found.sort_unstable();
                 prop_assert!(found.iter().eq(expected.values().filter(|row| row[0] == id)));
+                prop_assert!(table.latest_first(id, 1).eq(expected.get(&(id, 1, 0)).copied()));
             }
             let mut all = Vec::new();
             table.blocks.iter().for_each(|block| block.for_each(|row| all.push(row)));

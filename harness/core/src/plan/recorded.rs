@@ -65,6 +65,8 @@ pub struct RecordedLoad {
     pub class: Class,
     /// How long one attempt may take, in milliseconds.
     pub timeout_ms: u64,
+    /// The longest pause before a retry, in milliseconds.
+    pub backoff_max_ms: u64,
     /// Its whole specification.
     pub spec: Value,
 }
@@ -75,6 +77,7 @@ impl Default for RecordedLoad {
             system: "main".to_owned(),
             class: Class::Send,
             timeout_ms: 2000,
+            backoff_max_ms: 1000,
             spec: Value::Null,
         }
     }

@@ -24,6 +24,7 @@ pub fn record(plan: &Plan) -> serde_json::Result<RecordedPlan> {
             system: load.system.clone(),
             class: load.class,
             timeout_ms: load.op_timeout_ms,
+            backoff_max_ms: load.retry.backoff_max_ms(),
             spec: to_value(load)?,
         })
     };
