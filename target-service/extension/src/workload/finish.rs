@@ -25,7 +25,7 @@ use super::{
     open_app,
     user_pool::Actor,
 };
-use crate::history::{Answer, Membership, QueryResult, group_changes};
+use crate::history::{Answer, Membership, QueryResult};
 
 /// Sessions per fence call.
 const FENCE_BATCH: usize = 4096;
@@ -86,7 +86,7 @@ async fn resolve_group_recipients(chat: &ChatState, deadline: Nanos) -> bool {
     for group in chat.groups.all() {
         let read = read_log(chat, group, deadline).await;
         all_complete &= read.complete;
-        let members = Membership::of(group_changes(&read));
+        let members = Membership::of(read.changes.iter().filter_map(|change| change.get()));
         for found in &read.items {
             let Some(item) = found.item else { continue };
             let pending = members.members_at(found.position).filter_map(|user| people.get(&user));
