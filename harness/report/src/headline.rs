@@ -9,7 +9,7 @@ use firedrill_core::{
 use firedrill_recovery::{ALL_CLIENTS, Measurement, RUN, Row};
 use serde::Serialize;
 
-use crate::analysis::RunAnalysis;
+use crate::{analysis::RunAnalysis, failed_fast::has_failed_fast};
 
 /// The columns of the recovery table, named as in budgets.
 pub(crate) const TABLE_METRICS: [&str; 7] = [
@@ -22,7 +22,13 @@ pub(crate) const TABLE_METRICS: [&str; 7] = [
     "downtime",
 ];
 
-const NO_BASELINE: &str = "not measured: no traffic in a steady state";
+/// Says why a run has no recovery metrics.
+fn why_unmeasured(analysis: &RunAnalysis) -> &'static str {
+    match has_failed_fast(&analysis.history) {
+        true => "not measured: the run was stopped at its first violation",
+        false => "not measured: no traffic in a steady state",
+    }
+}
 
 /// One of the three results.
 #[derive(Debug, Serialize)]
@@ -197,7 +203,7 @@ fn time_to_recover(analysis: &RunAnalysis) -> Answer {
     let mut slowest = slowest_recoveries(analysis);
     slowest.sort_by(|a, b| b.time.rank().total_cmp(&a.time.rank()));
     let Some(worst) = slowest.first() else {
-        return Answer::missing(label, "not measured", NO_BASELINE);
+        return Answer::missing(label, "not measured", why_unmeasured(analysis));
     };
     let value = |it: &SlowestRecovery<'_>| {
         let mut scope = class_label(history, it.row);
@@ -214,7 +220,7 @@ fn time_to_recover(analysis: &RunAnalysis) -> Answer {
 fn downtime(analysis: &RunAnalysis) -> Answer {
     let mut rows: Vec<&Row> = run_rows(analysis).collect();
     if rows.is_empty() {
-        return Answer::missing("downtime", "not measured", NO_BASELINE);
+        return Answer::missing("downtime", "not measured", why_unmeasured(analysis));
     }
     rows.sort_by(|a, b| b.downtime_ms.rank().total_cmp(&a.downtime_ms.rank()));
     let value = |row: &&Row| AnswerValue {

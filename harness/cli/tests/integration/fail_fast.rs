@@ -10,9 +10,15 @@ use serde_json::Value;
 
 use crate::common::{Bench, assert_output, small};
 
-/// A system that corrupts messages from the start.
+/// A system that corrupts the deliveries of every hundredth message, so about every two seconds.
 fn corrupting() -> String {
-    small("  - { at: 5s, freeze: any_follower, heal_after: 1s }").replace("shards: 2", "shards: 2, inject_bug: corrupt")
+    small("  - { at: 3s, freeze: any_follower, heal_after: 200ms }")
+        .replace("nodes: 3, shards: 2", "nodes: 3, shards: 1, inject_bug: corrupt")
+        .replace("rate: 20/s", "rate: 50/s")
+        .replace(
+            "settle: { stable_for: 1s, timeout: 30s }",
+            "settle: { stable_for: 3s, timeout: 7s }\ndrain_timeout: 1s",
+        )
 }
 
 /// A system that stores a retried send twice. The second step causes such retries. Both faults would last for a minute,
@@ -54,7 +60,9 @@ fn assert_check_agrees(bench: &Bench) {
 fn violation_is_reported_when_it_happens_and_the_run_goes_on() {
     let bench = Bench::new();
     let output = bench.run(&corrupting(), &["--backend=sim"]);
-    assert_output(&output, 7, &["VIOLATION of corrupted in main: "]);
+    // Only the analysis objects to settling: the steady-state conditions allow failed deliveries.
+    let unsettled = "did not settle within 7000 ms: deliver of main has not returned to its baseline";
+    assert_output(&output, 7, &["VIOLATION of corrupted in main: ", unsettled]);
     let events = events(&bench);
     let index = events.iter().position(|it| matches!(it, Event::Violation(_))).unwrap();
     let recorded = events[..index].iter().map(Event::at).max().unwrap();

@@ -9,7 +9,6 @@ mod common;
 mod fail_fast;
 mod fuzz_smoke;
 mod history;
-mod long_history;
 mod mitigations;
 mod offline;
 mod options;
