@@ -2,7 +2,7 @@
 //! [`RetryDuplicate`] covers items that were retried after an attempt with an unknown outcome.
 
 use firedrill_core::{
-    base::LookupMap,
+    base::{IdSet, LookupMap},
     history::{History, Input, Name, Sighting, Source, Subject, SystemView},
 };
 
@@ -59,6 +59,8 @@ impl Checker for RetryDuplicate {
 fn monitor(of_retried: bool) -> Monitor {
     // Where a read last found each item for which no response reported a position.
     let mut latest: LookupMap<u64, (Name, u64)> = LookupMap::default();
+    // The items that were found at a wrong position. Their entry at the right one is not a second violation.
+    let mut strays = IdSet::default();
     Monitor::with_attempts(move |input, history, system, tally| {
         let mut compare = |item, at, first: (&Name, u64), found: (&Name, u64), is_repeat: bool| {
             tally.add_assertions(1);
@@ -109,7 +111,16 @@ fn monitor(of_retried: bool) -> Monitor {
                     .then(|| latest.insert(id, (here.0.clone(), here.1)))
                     .flatten();
                 let first = answered.or(previous.as_ref().map(|(log, position)| (log, *position)));
-                compare(id, found.at, first.unwrap_or(here), here, is_repeat);
+                if first.is_some_and(|it| it != here) {
+                    strays.insert(id);
+                }
+                compare(
+                    id,
+                    found.at,
+                    first.unwrap_or(here),
+                    here,
+                    is_repeat && !strays.contains(id),
+                );
             }
             _ => {}
         }
