@@ -4,7 +4,7 @@
 //! A series may be sparse, so a few bad operations in a row can be chance. They count as one interruption only if that
 //! is improbable, given how the other operations on their shard fared at the same times.
 
-use std::{cmp::Reverse, collections::BTreeMap, ops::Range, ptr, time::Duration};
+use std::{cell::LazyCell, cmp::Reverse, collections::BTreeMap, ops::Range, ptr, time::Duration};
 
 use firedrill_core::base::{LookupMap, Nanos, millis, sort_nearly_sorted};
 
@@ -46,6 +46,8 @@ pub(crate) enum Key<'a> {
 
 /// The number of kinds of [`Key`].
 const KINDS: usize = 6;
+/// The position of [`Key::Shard`] in [`keys`].
+const SHARD_KIND: usize = KINDS - 1;
 
 /// Returns the series of an operation, from the narrowest to the widest.
 pub(crate) fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; KINDS] {
@@ -57,6 +59,31 @@ pub(crate) fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; KINDS] {
         (!sample.probe).then(|| Key::Load(sample.shard)),
         Some(Key::Shard(sample.shard)),
     ]
+}
+
+/// Stands for a series that an operation does not have.
+const NO_SERIES: u32 = u32::MAX;
+
+/// Numbers the series. Returns the key and kind of each, and the series of each sample as [`keys`] orders them.
+fn number_series<'a>(samples: &[Sample<'a>]) -> (Vec<(Key<'a>, usize)>, Vec<[u32; KINDS]>) {
+    let (mut series, mut numbers, mut known) = (Vec::new(), LookupMap::default(), LookupMap::default());
+    let mut number = |key: Option<Key<'a>>, kind| {
+        let Some(key) = key else { return NO_SERIES };
+        *numbers.entry(key).or_insert_with(|| {
+            series.push((key, kind));
+            u32::try_from(series.len() - 1).unwrap_or(NO_SERIES)
+        })
+    };
+    let of_sample = |sample: &Sample<'a>| {
+        // Addresses hash faster than texts, and few combinations of them occur.
+        let names = [Some(sample.shard), sample.log, sample.node].map(|it| it.map(ptr::from_ref));
+        *known.entry((names, sample.probe, sample.session)).or_insert_with(|| {
+            let keys = keys(sample);
+            std::array::from_fn(|kind| number(keys[kind], kind))
+        })
+    };
+    let of_samples = samples.iter().map(of_sample).collect();
+    (series, of_samples)
 }
 
 /// The operations that something went wrong with.
@@ -79,45 +106,54 @@ enum Evidence {
     Interruption,
 }
 
-/// The first and last sample of each interruption found so far, by series.
-type Interruptions<'a> = LookupMap<Key<'a>, Vec<(usize, usize)>>;
+/// The first and last sample of each interruption found so far, by the number of its series.
+type Interruptions = [Vec<(usize, usize)>];
 
 impl Flags {
     /// Flags the samples. If many series starve together, each looks like chance beside the others. A sequential
     /// likelihood-ratio test (Page, "Continuous inspection schemes", Biometrika 41, 1954) tells that from random errors.
-    fn new(samples: &[Sample<'_>], shards: &Shards<'_>, is_flagged: impl Fn(&Sample<'_>) -> bool) -> Self {
+    fn new(
+        samples: &[Sample<'_>],
+        (series, count_of_series): (&[[u32; KINDS]], usize),
+        shards: &Shards<'_>,
+        is_flagged: impl Fn(&Sample<'_>) -> bool,
+    ) -> Self {
         let of: Vec<bool> = samples.iter().map(is_flagged).collect();
         let (mut incidents, mut is_persistent) = (vec![0; samples.len()], Vec::new());
+        // For each series whose latest operation was flagged: that operation's incident and time.
+        let mut flagged: Vec<Option<(usize, Nanos)>> = vec![None; count_of_series];
         for shard in shards.values() {
             let share = |near: &[usize]| count(near.iter().filter(|it| of[**it]).count()) / count(near.len().max(1));
-            let (mut latest, mut flagged, mut evidence) = (None, LookupMap::default(), [0.0; KINDS]);
+            let (mut latest, mut evidence) = (None, [0.0; KINDS]);
             for (position, &index) in shard.iter().enumerate() {
                 let sample = &samples[index];
                 if latest.is_none_or(|at| sample.intended.since(at) >= UPTIME_MIN) {
                     if !of[index] {
                         continue;
                     }
-                    (flagged, evidence) = Default::default();
+                    evidence = [0.0; KINDS];
                     is_persistent.push([false; KINDS]);
                 }
-                let (earlier, later) = (
-                    &shard[position.saturating_sub(NEIGHBOURS)..position],
-                    &shard[position + 1..],
-                );
-                let chance = share(earlier).max(share(&later[..later.len().min(NEIGHBOURS)]));
-                let chance = chance.clamp(0.5 / count(NEIGHBOURS), PERSISTENCE);
-                let ratio = match of[index] {
-                    true => PERSISTENCE / chance,
-                    false => (1.0 - PERSISTENCE) / (1.0 - chance),
-                };
+                let log_ratio = LazyCell::new(|| {
+                    let (earlier, later) = (
+                        &shard[position.saturating_sub(NEIGHBOURS)..position],
+                        &shard[position + 1..],
+                    );
+                    let chance = share(earlier).max(share(&later[..later.len().min(NEIGHBOURS)]));
+                    let chance = chance.clamp(0.5 / count(NEIGHBOURS), PERSISTENCE);
+                    f64::ln(match of[index] {
+                        true => PERSISTENCE / chance,
+                        false => (1.0 - PERSISTENCE) / (1.0 - chance),
+                    })
+                });
                 let incident = is_persistent.len() - 1;
-                for (kind, key) in keys(sample).into_iter().enumerate() {
-                    let previous = match of[index] {
-                        true => flagged.insert(key, sample.intended),
-                        false => flagged.remove(&key),
+                for (kind, number) in series[index].into_iter().enumerate() {
+                    let Some(known) = flagged.get_mut(number as usize) else {
+                        continue;
                     };
-                    if key.is_some() && previous.is_some_and(|at| at < sample.intended) {
-                        evidence[kind] = (evidence[kind] + ratio.ln()).max(0.0);
+                    let previous = std::mem::replace(known, of[index].then_some((incident, sample.intended)));
+                    if previous.is_some_and(|(during, at)| during == incident && at < sample.intended) {
+                        evidence[kind] = (evidence[kind] + *log_ratio).max(0.0);
                         is_persistent[incident][kind] |= evidence[kind] > PERSISTENT_ODDS.ln();
                     }
                 }
@@ -175,49 +211,51 @@ pub(crate) struct Series<'a> {
 impl<'a> Series<'a> {
     /// Examines `samples`, which must be sorted by `intended`.
     pub(crate) fn of(samples: &'a [Sample<'a>], totals: &Totals<'a>, baseline: &Baseline) -> Self {
-        let (mut numbers, mut affected) = (LookupMap::default(), Vec::<(Key<'_>, Vec<usize>, usize)>::new());
-        let held = samples.iter().filter(|s| baseline.is_held(s));
-        for (kind, key) in held.flat_map(|sample| keys(sample).into_iter().enumerate()) {
-            let Some(key) = key else { continue };
-            numbers.entry(key).or_insert_with(|| {
-                affected.push((key, Vec::new(), kind));
-                affected.len() - 1
-            });
-        }
         let mut found = Self::default();
-        if affected.is_empty() {
+        if !samples.iter().any(|it| baseline.is_held(it)) {
             return found;
         }
-        let (mut shards, mut known) = (Shards::new(), LookupMap::default());
-        for (index, sample) in samples.iter().enumerate() {
-            shards.entry(sample.shard).or_default().push(index);
-            // Addresses hash faster than texts, and few combinations of them occur.
-            let names = [Some(sample.shard), sample.log, sample.node].map(|it| it.map(ptr::from_ref));
-            let shared = known.entry((names, sample.probe)).or_insert_with(|| {
-                keys(sample).map(|key| numbers.get(&key.filter(|it| !matches!(it, Key::Session(_)))?).copied())
-            });
-            for number in shared
-                .iter()
-                .flatten()
-                .chain(numbers.get(&Key::Session(sample.session)))
-            {
-                affected[*number].1.push(index);
+        let (all, series) = number_series(samples);
+        // The series with a held operation, in the order of those operations.
+        let (mut places, mut affected) = (vec![None; all.len()], Vec::<(u32, Vec<usize>)>::new());
+        for number in samples
+            .iter()
+            .zip(&series)
+            .filter(|it| baseline.is_held(it.0))
+            .flat_map(|it| *it.1)
+        {
+            if let Some(place @ None) = places.get_mut(number as usize) {
+                *place = Some(affected.len());
+                affected.push((number, Vec::new()));
             }
         }
-        let held = Flags::new(samples, &shards, |s| baseline.is_held(s));
-        let bad = Flags::new(samples, &shards, |s| baseline.is_bad(s));
-        let (mut bad_runs, mut held_runs) = Default::default();
+        let mut shards = Shards::new();
+        for (index, (sample, numbers)) in samples.iter().zip(&series).enumerate() {
+            shards.entry(sample.shard).or_default().push(index);
+            for place in numbers.iter().filter_map(|number| *places.get(*number as usize)?) {
+                affected[place].1.push(index);
+            }
+        }
+        let held = Flags::new(samples, (&series, all.len()), &shards, |s| baseline.is_held(s));
+        let bad = Flags::new(samples, (&series, all.len()), &shards, |s| baseline.is_bad(s));
+        let [mut bad_runs, mut held_runs] = [(); 2].map(|()| vec![Vec::new(); all.len()]);
         let total = |key: &Key<'a>, indexes: &[usize]| {
             let time = |position: usize| samples[indexes[position]].intended;
             let kept = (indexes.len(), time(indexes.len() - 1).since(time(0)));
             totals.series.get(key).copied().unwrap_or(kept)
         };
-        affected.sort_by_key(|(key, indexes, kind)| Reverse((total(key, indexes).0, *kind)));
-        for (key, indexes, kind) in affected {
+        affected.sort_by_cached_key(|(number, indexes)| {
+            let (key, kind) = &all[*number as usize];
+            Reverse((total(key, indexes).0, *kind))
+        });
+        for (number, indexes) in affected {
+            let (key, kind) = all[number as usize];
             let (operations, span) = total(&key, &indexes);
             let one = OneSeries {
                 samples,
                 shards: &shards,
+                series: &series,
+                number,
                 key,
                 kind,
                 idle: span.mul_f64(f64::from(IDLE_SPACINGS) / count(operations)),
@@ -273,6 +311,9 @@ impl<'a> Series<'a> {
 struct OneSeries<'a, 'b> {
     samples: &'a [Sample<'a>],
     shards: &'b Shards<'a>,
+    /// The series of each sample, and the number of this one.
+    series: &'b [[u32; KINDS]],
+    number: u32,
     key: Key<'a>,
     /// The position of `key` in [`keys`].
     kind: usize,
@@ -290,7 +331,7 @@ impl<'a> OneSeries<'a, '_> {
 
     /// Returns the positions of each unbroken run of flagged operations, and what it shows. Adds them to `known`, which
     /// has those of the denser series.
-    fn runs(&self, flags: &Flags, known: &mut Interruptions<'a>) -> Vec<(Range<usize>, Evidence)> {
+    fn runs(&self, flags: &Flags, known: &mut Interruptions) -> Vec<(Range<usize>, Evidence)> {
         let continues = |a: &usize, b: &usize| {
             flags.of[*a] && flags.of[*b] && self.samples[*b].intended.since(self.samples[*a].done) <= self.idle
         };
@@ -305,21 +346,23 @@ impl<'a> OneSeries<'a, '_> {
                 runs.push((end - run.len()..end, evidence));
             }
         }
-        known.insert(self.key, own);
+        known[self.number as usize] = own;
         runs
     }
 
-    fn evidence(&self, run: &[usize], flags: &Flags, known: &Interruptions<'a>) -> Evidence {
+    fn evidence(&self, run: &[usize], flags: &Flags, known: &Interruptions) -> Evidence {
         let around = |index: usize| {
-            keys(&self.samples[index]).into_iter().flatten().filter_map(move |key| {
-                let runs = known.get(&key)?;
-                let (first, last) = *runs.get(runs.partition_point(|it| it.1 < index))?;
-                (first <= index).then_some((key, first, last))
-            })
+            self.series[index]
+                .into_iter()
+                .enumerate()
+                .filter_map(move |(kind, number)| {
+                    let runs = known.get(number as usize)?;
+                    let (first, last) = *runs.get(runs.partition_point(|it| it.1 < index))?;
+                    (first <= index).then_some(((kind, number), first, last))
+                })
         };
-        let contains_run = |(key, _, last)| {
-            run.iter()
-                .all(|it| *it <= last && keys(&self.samples[*it]).contains(&Some(key)))
+        let contains_run = |((kind, number), _, last): ((usize, u32), usize, usize)| {
+            run.iter().all(|it| *it <= last && self.series[*it][kind] == number)
         };
         if around(run[0]).any(contains_run) {
             return Evidence::Contained;
@@ -328,9 +371,9 @@ impl<'a> OneSeries<'a, '_> {
             return Evidence::Chance;
         }
         // An interruption this long would have met the series anyway.
-        let explains = |(key, first, last): (Key<'_>, usize, usize)| {
+        let explains = |((kind, _), first, last): ((usize, u32), usize, usize)| {
             let length = self.samples[last].intended.since(self.samples[first].intended);
-            !matches!(key, Key::Shard(_)) && length >= self.idle / IDLE_SPACINGS
+            kind != SHARD_KIND && length >= self.idle / IDLE_SPACINGS
         };
         match matches!(self.key, Key::Path(..)) && run.iter().all(|it| around(*it).any(explains)) {
             true => Evidence::Ambiguous,
@@ -362,14 +405,12 @@ impl<'a> OneSeries<'a, '_> {
     fn flagged_share_around(&self, index: usize, flags: &[bool], with_probes: bool) -> f64 {
         let shard = &self.shards[self.samples[index].shard.as_str()];
         let (earlier, later) = shard.split_at(shard.partition_point(|it| *it < index));
-        let tally = |side: &mut dyn Iterator<Item = &usize>, most| {
-            let near = side.take(NEIGHBOURHOOD);
-            let others = near.filter(|it| !keys(&self.samples[**it]).contains(&Some(self.key)));
-            let others = others.filter(|it| with_probes || !self.samples[**it].probe);
-            let tally = |(flagged, all), it: &usize| (flagged + f64::from(u8::from(flags[*it])), all + 1.0);
-            others.take(most).fold((0.0, 0.0), tally)
+        let sides = |most| {
+            [
+                self.tally(earlier.iter().rev(), flags, with_probes, most),
+                self.tally(later.iter(), flags, with_probes, most),
+            ]
         };
-        let sides = |most| [tally(&mut earlier.iter().rev(), most), tally(&mut later.iter(), most)];
         // The worse side counts, so that the edge of a general outage does not look specific.
         let nearest = sides(NEIGHBOURS).map(|(flagged, all): (f64, f64)| flagged / all.max(1.0));
         if nearest != [0.0; 2] {
@@ -377,6 +418,24 @@ impl<'a> OneSeries<'a, '_> {
         }
         let [a, b] = sides(NEIGHBOURHOOD);
         (a.0 + b.0 + 0.5) / (a.1 + b.1 + 0.5)
+    }
+
+    /// Returns how many of the nearest `most` operations of other series are flagged, and how many there are.
+    fn tally<'i>(
+        &self,
+        side: impl Iterator<Item = &'i usize>,
+        flags: &[bool],
+        with_probes: bool,
+        most: usize,
+    ) -> (f64, f64) {
+        let others = side
+            .take(NEIGHBOURHOOD)
+            .filter(|it| self.series[**it][self.kind] != self.number);
+        let others = others.filter(|it| with_probes || !self.samples[**it].probe).take(most);
+        let (flagged, all) = others.fold((0, 0), |(flagged, all), it| {
+            (flagged + usize::from(flags[*it]), all + 1)
+        });
+        (count(flagged), count(all))
     }
 
     fn outages(&self, runs: Vec<(Range<usize>, Evidence)>) -> impl Iterator<Item = Outage> {

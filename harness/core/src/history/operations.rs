@@ -329,12 +329,19 @@ impl SystemView {
     pub(super) fn add_attempt(&mut self, event: &Operation) -> (Row, Option<(u32, Nanos)>) {
         let attempt = self.row_of(event);
         let table = &mut self.operations;
-        let mut before = None;
+        let (mut before, mut is_id_known) = (None, false);
         table.rows.for_id(event.id, |columns| {
+            is_id_known = true;
             before = before.or(Some(Row::decode(columns)).filter(|it| it.class == attempt.class));
         });
         let (mut row, mut previous) = (before.unwrap_or(attempt), None);
-        let is_taken = || attempt.item.is_some_and(|item| table.write(item).is_some());
+        let may_be_taken = |item: &u64| is_id_known || *item != event.id || !table.writers.is_empty();
+        let is_taken = || {
+            attempt
+                .item
+                .filter(may_be_taken)
+                .is_some_and(|item| table.write(item).is_some())
+        };
         if before.map_or_else(is_taken, |it| it.item != attempt.item) {
             self.item_conflict = self.item_conflict.or(attempt.item).or(row.item);
             row.item = before.and_then(|it| it.item);
@@ -343,11 +350,8 @@ impl SystemView {
             if row.attempts == 1 {
                 table.retries.put(row.as_retry(0));
             }
-            table.retries.for_id(row.id, |retry| {
-                if retry[1..3] == [row.class.into(), u64::from(row.attempts - 1)] {
-                    previous = Some((table.labels[narrow(retry[3]) as usize].0.attempt, row.finished));
-                }
-            });
+            let latest = table.retries.latest_first(row.id, row.class.into()).next();
+            previous = latest.map(|it| (table.labels[narrow(it[3]) as usize].0.attempt, row.finished));
             table.retries.put(attempt.as_retry(row.attempts));
             row.merge(&attempt);
         }
