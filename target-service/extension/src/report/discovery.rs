@@ -67,10 +67,8 @@ mod tests {
             system: "main".to_owned(),
             answers: *answers,
         };
-        let system = SystemView {
-            custom: counts.iter().zip(0..).map(sample).map(Into::into).collect(),
-            ..SystemView::default()
-        };
+        let mut system = SystemView::default();
+        system.custom = counts.iter().zip(0..).map(sample).map(Into::into).collect();
         let metrics = system_metrics(&system, (Nanos::from_millis(5000), Nanos::from_millis(10_000)))?;
         Some((metrics.steady_per_s, metrics.peak_per_s))
     }

@@ -72,10 +72,8 @@ mod tests {
             }),
         };
         let samples = [(0, 10, 5, 3), (1, 11, 8, 7), (2, 0, 0, 0), (3, 1, 2, 1), (4, 2, 6, 2)];
-        let system = SystemView {
-            custom: samples.map(|it| sample(it).into()).into(),
-            ..SystemView::default()
-        };
+        let mut system = SystemView::default();
+        system.custom = samples.map(|it| sample(it).into()).into();
         let metrics = of(&system).expect("it has gateways");
         assert_eq!((metrics.messages, metrics.queue_peak, metrics.queue_max), (14, 7, 9));
         assert_eq!(of(&SystemView::default()), None);
