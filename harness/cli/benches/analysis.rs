@@ -23,7 +23,7 @@ const ABOUT: About = About {
     measures: "time and memory to analyze a history and write its reports",
 };
 const LENGTH_MS: u64 = 3_600_000;
-/// Millions of events, and faults. The last row needs about 25 GB of disk space.
+/// Millions of events, and faults. Generating the last row takes about 5 GB of memory.
 const ROWS: &[(u32, u64)] = &[(1, 1), (1, 1000), (10, 1), (10, 1000), (60, 1)];
 
 fn main() -> ExitCode {

@@ -2,7 +2,6 @@
 
 use std::{
     fs, io,
-    mem::ManuallyDrop,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -47,7 +46,6 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
-    let mut analyzer = Analyzer::new();
     let mut exits = Vec::new();
     let mut documents = Vec::new();
     for dir in &args.dirs {
@@ -60,7 +58,7 @@ pub(crate) fn main(args: &Args) -> Exit {
             }
         };
         for run in runs {
-            match analyzer.analyze(&run) {
+            match &analyze(&run) {
                 Ok(analysis) => {
                     exits.push(analysis.exit());
                     match args.format {
@@ -86,30 +84,14 @@ pub(crate) fn main(args: &Args) -> Exit {
     Exit::worst(exits)
 }
 
-/// Analyzes runs one at a time, for a command that exits afterwards.
-pub(crate) struct Analyzer {
-    /// The last one is left to the process's exit, because freeing it takes another pass over the history.
-    latest: ManuallyDrop<Option<RunAnalysis>>,
-}
-
-impl Analyzer {
-    pub(crate) fn new() -> Self {
-        return_freed_memory();
-        Self {
-            latest: ManuallyDrop::new(None),
-        }
-    }
-
-    /// Analyzes a run directory, with a spinner if standard error is a terminal.
-    pub(crate) fn analyze(&mut self, run: &Path) -> Result<&RunAnalysis, HistoryError> {
-        *self.latest = None;
-        let spinner = ProgressBar::new_spinner()
-            .with_style(ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}").expect("a valid template"))
-            .with_message(format!("analyzing {}", run.display()))
-            .with_finish(ProgressFinish::AndClear);
-        spinner.enable_steady_tick(Duration::from_millis(200));
-        Ok(self.latest.insert(report::analyze(run)?))
-    }
+/// Analyzes a run directory, with a spinner if standard error is a terminal.
+pub(crate) fn analyze(run: &Path) -> Result<RunAnalysis, HistoryError> {
+    let spinner = ProgressBar::new_spinner()
+        .with_style(ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}").expect("a valid template"))
+        .with_message(format!("analyzing {}", run.display()))
+        .with_finish(ProgressFinish::AndClear);
+    spinner.enable_steady_tick(Duration::from_millis(200));
+    report::analyze(run)
 }
 
 /// Returns the exit code of a command that has otherwise succeeded on the history of `run`. If that is `torn`, says so
@@ -119,16 +101,6 @@ pub(crate) fn exit_for_truncation(run: &Path, torn: Option<&str>) -> Exit {
         note(&format!("{}: the history is incomplete: {torn}", run.display()));
         Exit::Inconclusive
     })
-}
-
-/// Keeps glibc from moving large blocks to the heap once one has been freed. There, the analysis's temporary lists
-/// would stay resident. See `M_MMAP_THRESHOLD` in mallopt(3).
-fn return_freed_memory() {
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    // SAFETY: The call only sets a parameter of the allocator, and no other thread has been started.
-    unsafe {
-        nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, 256 << 10);
-    }
 }
 
 /// Returns whether standard output is a terminal and `NO_COLOR` is unset.

@@ -37,10 +37,9 @@ pub(crate) fn main(args: &Args) -> Ended {
         let why = format!("{dir} contains {count} runs, but --out works with only one; name a single run");
         return fail(Exit::Usage, why);
     }
-    let mut analyzer = check::Analyzer::new();
     let mut exits = Vec::new();
     for run in runs {
-        let analysis = analyzer.analyze(&run);
+        let analysis = check::analyze(&run);
         let analysis = analysis.or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
         let out_dir = args.out.clone().unwrap_or_else(|| run.clone());
         let in_place = out_dir.canonicalize().ok() == run.canonicalize().ok();
@@ -49,7 +48,7 @@ pub(crate) fn main(args: &Args) -> Ended {
             let remedy = "remove it, or name another directory with --out";
             return fail(Exit::Usage, format!("{} already exists: {remedy}", existing.display()));
         }
-        let written = std::fs::create_dir_all(&out_dir).and_then(|()| report::write_all(analysis, &out_dir));
+        let written = std::fs::create_dir_all(&out_dir).and_then(|()| report::write_all(&analysis, &out_dir));
         written.or_fail_to("write the report", Exit::Internal)?;
         for output in report::OUTPUTS {
             let path = out_dir.join(output.file_name);
