@@ -690,7 +690,8 @@ mod tests {
             sample.ok = !rng.borrow_mut().next_u32().is_multiple_of(12)
         });
         let shards = Shards::from([("", (0..samples.len()).collect())]);
-        let flags = Flags::new(&samples, &shards, |s| !s.ok);
+        let (all, series) = number_series(&samples);
+        let flags = Flags::new(&samples, (&series, all.len()), &shards, |s| !s.ok);
         assert!(!flags.is_persistent.as_flattened().contains(&true));
     }
 
