@@ -103,16 +103,16 @@ pub(crate) struct Backlog {
     usual_delay: Duration,
     /// The highest backlog in the steady phase.
     usual_level: i64,
-    /// Sorted. The next two lists have an entry for the messages acknowledged up to each heal, and one for the rest.
+    /// Sorted. The next three lists have an entry for the messages acknowledged up to each heal, and one for the rest.
     heals: Vec<Nanos>,
     latest_delivery: Vec<Nanos>,
+    /// How long before an acknowledgement its message may have been scheduled.
+    ack_latency_max: Vec<Duration>,
     /// The [`times`] of the first message that was not slow.
     first_normal: Vec<(Nanos, Nanos)>,
     /// The [`times`] of the messages that took longer than usual. Sorted.
     slow: Vec<(Nanos, Nanos)>,
     last_ack: Option<Nanos>,
-    /// How long before an acknowledgement its message may have been scheduled.
-    ack_latency_max: Duration,
     /// The start, end and peak of each interval above the usual level that is long or includes a heal, in order.
     excursions: Vec<(Nanos, Nanos, i64)>,
     /// The start and peak of the current one.
@@ -138,7 +138,9 @@ impl Backlog {
             return Duration::ZERO;
         }
         let mut next = at.plus(BACKLOG_MIN);
-        for delivery in system.deliveries_in(at.minus(self.ack_latency_max)..next) {
+        let part = |at| self.heals.partition_point(|heal| *heal < at);
+        let latency_max = self.ack_latency_max[part(at)..=part(next)].iter().max();
+        for delivery in system.deliveries_in(at.minus(latency_max.copied().unwrap_or_default())..next) {
             match delivery.item.acked {
                 _ if delivery.item.intended >= next => break,
                 Some(acked) if acked >= at && members.contains(delivery.session) => next = next.min(acked),
@@ -166,6 +168,7 @@ impl BacklogBuilder {
             usual_delay: usual.delay,
             usual_level: usual.highest,
             latest_delivery: vec![Nanos(0); heals.len() + 1],
+            ack_latency_max: vec![Duration::ZERO; heals.len() + 1],
             first_normal: vec![(NEVER, NEVER); heals.len() + 1],
             heals,
             ..Backlog::default()
@@ -188,7 +191,7 @@ impl BacklogBuilder {
             backlog.first_normal[part] = backlog.first_normal[part].min((acked, shown));
         }
         backlog.last_ack = backlog.last_ack.max(Some(acked));
-        backlog.ack_latency_max = backlog.ack_latency_max.max(acked.since(delivery.intended));
+        backlog.ack_latency_max[part] = backlog.ack_latency_max[part].max(acked.since(delivery.intended));
         let changed = |at, pending| backlog.change_level(at, pending);
         self.level.add(delivery.intended, (acked, shown), changed);
     }

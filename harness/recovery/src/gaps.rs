@@ -265,7 +265,7 @@ impl<'a> Traffic<'a> {
                 return true;
             };
             let (most, (value, high)) = (run.gap_max(gap, run.wait), thinned.unwrap_or_default());
-            thinned = Some((run.spacing.min(most).max(value), most.max(high)));
+            thinned = Some((run.gap.min(most).max(value), most.max(high)));
             false
         };
         let longest = ends

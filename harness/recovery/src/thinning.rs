@@ -1,9 +1,9 @@
 //! Thins the samples of a long history to those that decide the metrics.
 //!
-//! A sample is *notable* if it failed, was retried or took longer than the normal latency. An *edge* is a time from or
+//! A sample is *notable* if it failed or took longer than the normal latency. An *edge* is a time from or
 //! to which a metric counts. These samples are kept:
 //!
-//! - all notable ones and all probes;
+//! - all notable ones, all that were retried and all probes;
 //! - those near an edge, and near the times at which a notable one was scheduled, began to wait and was served;
 //! - at those times, the previous and the next one of each of its series, so that distant ones do not look consecutive;
 //! - both ends of each pause on a shard, each session's slowest between two edges, and one every [`STRIDE`].
@@ -49,6 +49,8 @@ pub(crate) struct Run {
     pub(crate) spacing: Duration,
     /// The longest time from one scheduled time until the next operation succeeded.
     pub(crate) wait: Duration,
+    /// The longest time between two successes, if they came in the order scheduled.
+    pub(crate) gap: Duration,
 }
 
 impl Run {
@@ -173,6 +175,8 @@ struct Shard<'a> {
     /// Samples are kept until either the operations or the samples reach these numbers.
     margin_end: (usize, usize),
     open: Option<Run>,
+    /// The latest success among the samples that have left `recent`.
+    served: Nanos,
 }
 
 impl<'a> Shard<'a> {
@@ -190,6 +194,7 @@ impl<'a> Shard<'a> {
             wanted: Nanos(0),
             margin_end: (EDGE_MARGIN, EDGE_MARGIN),
             open: None,
+            served: first.done,
         }
     }
 
@@ -232,6 +237,10 @@ impl<'a> Shard<'a> {
             run.to = sample.intended;
             run.spacing = run.spacing.max(sample.intended.since(from) + sample.lag);
             run.wait = run.wait.max(sample.done.since(from));
+            run.gap = run.gap.max(sample.done.since(self.served.max(from)));
+        }
+        if sample.ok {
+            self.served = self.served.max(sample.done);
         }
         if is_kept {
             kept.push(sample);
@@ -321,7 +330,7 @@ impl<'a> Thinner<'a> {
         }
         let (route, client) = self.locate(sample);
         let is_retried = sample.attempts > 1 || sample.last_error.get().is_some();
-        let is_notable = !sample.ok || is_retried || sample.latency() > self.normal_latency;
+        let is_notable = !sample.ok || sample.latency() > self.normal_latency;
         if is_notable {
             let mut until = now.plus(self.p99);
             let served = sample.ok.then_some(sample.done);
@@ -334,7 +343,7 @@ impl<'a> Thinner<'a> {
             }
             self.keep_around(route, client, until);
         }
-        let mut is_kept = is_notable || sample.probe;
+        let mut is_kept = is_notable || is_retried || sample.probe;
         if now >= self.next_stride {
             (is_kept, self.next_stride) = (true, now.plus(STRIDE));
         }

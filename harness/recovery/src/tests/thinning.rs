@@ -220,3 +220,24 @@ fn few_samples_are_kept_despite_regular_hiccups() {
     compare(&history);
     assert!(kept_share(&history) < 0.08);
 }
+
+#[test]
+fn fast_retries_keep_no_margin() {
+    let history = edited(&dense(&[], false), |it| it.attempt += u32::from(it.id % 100 == 0));
+    compare(&history);
+    assert!(kept_share(&history) < 0.1);
+}
+
+#[test]
+fn stall_within_the_normal_latency_is_the_worst_gap() {
+    let history = edited(&dense(&[], false), |it| {
+        it.done = it.done.plus(Duration::from_millis(400));
+        if (at(12_000)..at(12_600)).contains(&it.done) {
+            it.done = at(12_600);
+        }
+    });
+    let system = &history.systems["main"];
+    let found = analyze(&Sampler::with_limit(&history, system, 0), &groups(system));
+    let gap = row(&found.rows, "run", "send", "all").worst_gap_ms;
+    assert!((595.0..605.0).contains(&gap.value().unwrap()), "{gap:?}");
+}
