@@ -20,6 +20,7 @@ use crate::{
     failed_fast::{self, has_failed_fast},
     host::{Overload, excuse_lag},
     load::{LoadSummary, load_summary},
+    operations::{OperationMetrics, operations},
     repeated::{FaultDistribution, repeated},
     series::{OverTime, Series},
     validity::{
@@ -66,6 +67,7 @@ pub struct RunAnalysis {
     pub exits: Vec<Exit>,
     /// The time series and the latency log.
     pub(crate) over_time: OverTime,
+    pub(crate) operations: Vec<OperationMetrics>,
     data_loss: DataLoss,
 }
 
@@ -255,7 +257,8 @@ fn decide(mut history: History, checks: Checks, torn: Option<&str>) -> RunAnalys
             finding.reason = Some(format!("{counterexample}; but {problem}"));
         }
     }
-    let mut budgets = evaluate_budgets(&history, &recovery);
+    let operations = operations(&history);
+    let mut budgets = evaluate_budgets(&history, &recovery, &operations);
     if let Some(why) = why_metrics_invalid(&history, &load) {
         for budget in budgets.iter_mut().filter(|it| it.verdict == BudgetVerdict::Fail) {
             budget.verdict = BudgetVerdict::Unknown;
@@ -276,6 +279,7 @@ fn decide(mut history: History, checks: Checks, torn: Option<&str>) -> RunAnalys
     let mut analysis = RunAnalysis {
         data_loss: DataLoss::count(&history),
         over_time,
+        operations,
         history,
         torn: torn.map(str::to_owned),
         findings,

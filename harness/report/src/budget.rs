@@ -16,7 +16,7 @@ use firedrill_core::{
 use firedrill_recovery::{ALL_CLIENTS, Measurement, Quantiles, RUN, Sample, Sampler, SystemRecovery};
 use serde::Serialize;
 
-use crate::operations::{OperationMetrics, operations};
+use crate::operations::OperationMetrics;
 
 /// The verdict for one budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
@@ -59,16 +59,16 @@ impl BudgetResult {
 }
 
 /// Evaluates every budget in the plan.
-pub(crate) fn evaluate_budgets(history: &History, recovery: &BTreeMap<String, SystemRecovery>) -> Vec<BudgetResult> {
+pub(crate) fn evaluate_budgets(
+    history: &History,
+    recovery: &BTreeMap<String, SystemRecovery>,
+    admin_operations: &[OperationMetrics],
+) -> Vec<BudgetResult> {
     let expect = &history.plan().expect;
-    let admin_operations = match expect.operations.is_empty() {
-        true => Vec::new(),
-        false => operations(history),
-    };
     let budgets = expect.recovery.iter().chain(&expect.slo).chain(&expect.operations);
     let samplers = OnceCell::new();
     budgets
-        .map(|expr| evaluate_budget(history, recovery, &admin_operations, &samplers, expr))
+        .map(|expr| evaluate_budget(history, recovery, admin_operations, &samplers, expr))
         .collect()
 }
 

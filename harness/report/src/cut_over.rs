@@ -6,6 +6,7 @@ use firedrill_core::{
     base::Nanos,
     history::{Attempt, Outcome},
 };
+use firedrill_recovery::Quantiles;
 
 /// An interval without a successful operation.
 #[derive(Clone, Copy, Debug)]
@@ -18,26 +19,97 @@ pub(crate) struct Gap {
     pub(crate) open: bool,
 }
 
-/// A group of requests, such as those to one shard, indexed so that a query costs time only for its own window.
+/// A group of requests, such as those to one shard. Only what falls in given intervals is kept, and can be queried.
 pub(crate) struct Traffic<'a> {
     /// Sorted by `intended`.
-    pub(crate) requests: Vec<Attempt<'a>>,
+    requests: Vec<Attempt<'a>>,
+    /// In time order, bounded by the first scheduled operation and the end of the load.
     successes: Vec<Success>,
+    /// The median interval between operations.
     spacing: Duration,
     load_end: Nanos,
 }
 
-impl<'a> Traffic<'a> {
-    pub(crate) fn new(mut requests: Vec<Attempt<'a>>, load_end: Nanos) -> Self {
-        requests.sort_by_key(|op| (op.intended, op.done));
-        Self {
-            successes: successes(&requests, load_end),
-            spacing: spacing(&requests),
-            requests,
-            load_end,
+/// Builds a [`Traffic`].
+#[derive(Default)]
+pub(crate) struct TrafficBuilder<'a> {
+    requests: Vec<Attempt<'a>>,
+    successes: Vec<Success>,
+    /// The first and last success in each stretch between the intervals, by the number of edges before it.
+    outside: BTreeMap<usize, [Success; 2]>,
+    spacings: Quantiles,
+    span: Option<(Nanos, Nanos)>,
+}
+
+impl<'a> TrafficBuilder<'a> {
+    /// Takes the next request in the order of `intended`. `edges` is the result of [`edges`].
+    pub(crate) fn add(&mut self, op: Attempt<'a>, edges: &[Nanos]) {
+        let edges_before = |at| edges.partition_point(|edge| *edge <= at);
+        if let Some((_, previous)) = self.span {
+            self.spacings.add(op.intended.since(previous));
+        }
+        self.span = Some((self.span.map_or(op.intended, |it| it.0), op.intended));
+        if edges_before(op.intended) % 2 == 1 {
+            self.requests.push(op);
+        }
+        if op.outcome != Outcome::Ok {
+            return;
+        }
+        let success = Success {
+            at: op.done,
+            latency: op.done.since(op.intended),
+            // For a retry, the delay is backoff rather than generator lag.
+            lag: match op.attempt {
+                1 => op.sent.since(op.intended),
+                _ => Duration::ZERO,
+            },
+        };
+        match edges_before(op.done) {
+            inside if inside % 2 == 1 => self.successes.push(success),
+            stretch => {
+                let [first, last] = self.outside.entry(stretch).or_insert([success; 2]);
+                (*first, *last) = (success.min(*first), success.max(*last));
+            }
         }
     }
 
+    pub(crate) fn finish(mut self, load_end: Nanos) -> Traffic<'a> {
+        let limit = |at| Success {
+            at,
+            latency: Duration::ZERO,
+            lag: Duration::ZERO,
+        };
+        let mut successes = self.successes;
+        successes.extend(self.outside.into_values().flatten());
+        successes.extend(self.span.map(|(first, _)| limit(first)));
+        successes.sort_unstable();
+        if successes.last().is_some_and(|last| last.at < load_end) {
+            successes.push(limit(load_end));
+        }
+        let median = self.spacings.at_rank(self.spacings.count() / 2);
+        Traffic {
+            requests: self.requests,
+            successes,
+            spacing: median.map_or(Duration::ZERO, |(_, high)| high),
+            load_end,
+        }
+    }
+}
+
+/// Returns the starts and ends of the union of half-open intervals, in order.
+pub(crate) fn edges(mut intervals: Vec<(Nanos, Nanos)>) -> Vec<Nanos> {
+    intervals.sort_unstable();
+    let mut edges: Vec<Nanos> = Vec::new();
+    for (from, to) in intervals {
+        match edges.last_mut() {
+            Some(end) if from <= *end => *end = to.max(*end),
+            _ => edges.extend([from, to.max(from)]),
+        }
+    }
+    edges
+}
+
+impl<'a> Traffic<'a> {
     /// Returns the requests scheduled from `from` until before `to`.
     pub(crate) fn between(&self, (from, to): (Nanos, Nanos)) -> &[Attempt<'a>] {
         let before = |at| self.requests.partition_point(|op| op.intended < at);
@@ -67,10 +139,12 @@ pub(crate) fn longest_gap(groups: &[&Traffic<'_>], windows: &[(Nanos, Nanos)]) -
 
 /// Returns the operations on conversations that changed shard during the interval, as seen by comparing the last
 /// operation before it with the first one after it.
-pub(crate) fn on_moved_conversations<'a>(groups: &[&Traffic<'a>], (from, to): (Nanos, Nanos)) -> Vec<Attempt<'a>> {
+pub(crate) fn on_moved_conversations<'a>(
+    requests: impl Iterator<Item = Attempt<'a>> + Clone,
+    (from, to): (Nanos, Nanos),
+) -> impl Iterator<Item = Attempt<'a>> {
     type ShardAt<'w> = Option<(Nanos, &'w str)>;
     let mut shards: BTreeMap<&str, (ShardAt<'_>, ShardAt<'_>)> = BTreeMap::new();
-    let requests = groups.iter().flat_map(|group| group.requests.iter().copied());
     for op in requests.clone() {
         let Some(log) = op.subject.log() else { continue };
         let (before, after) = shards.entry(log).or_default();
@@ -82,11 +156,11 @@ pub(crate) fn on_moved_conversations<'a>(groups: &[&Traffic<'a>], (from, to): (N
             *after = shard_at;
         }
     }
-    let moved = |log: &str| match shards.get(log) {
+    let moved = move |log: &str| match shards.get(log) {
         Some((Some((_, before)), Some((_, after)))) => before != after,
         _ => false,
     };
-    requests.filter(|op| op.subject.log().is_some_and(moved)).collect()
+    requests.filter(move |op| op.subject.log().is_some_and(&moved))
 }
 
 /// A successful operation, or a boundary of the observed period.
@@ -95,41 +169,4 @@ struct Success {
     at: Nanos,
     latency: Duration,
     lag: Duration,
-}
-
-/// Returns the successes in time order, bounded by the first scheduled operation and the end of the load.
-fn successes(ops: &[Attempt<'_>], load_end: Nanos) -> Vec<Success> {
-    let edge = |at| Success {
-        at,
-        latency: Duration::ZERO,
-        lag: Duration::ZERO,
-    };
-    let ok = ops.iter().filter(|op| op.outcome == Outcome::Ok);
-    let mut successes: Vec<Success> = ok
-        .map(|op| Success {
-            at: op.done,
-            latency: op.done.since(op.intended),
-            // For a retry, the delay is backoff rather than generator lag.
-            lag: match op.attempt {
-                1 => op.sent.since(op.intended),
-                _ => Duration::ZERO,
-            },
-        })
-        .collect();
-    successes.extend(ops.iter().map(|op| op.intended).min().map(edge));
-    successes.sort_unstable();
-    if successes.last().is_some_and(|last| last.at < load_end) {
-        successes.push(edge(load_end));
-    }
-    successes
-}
-
-/// Returns the median interval between operations, which must be sorted by `intended`.
-fn spacing(ops: &[Attempt<'_>]) -> Duration {
-    let mut distances: Vec<Duration> = ops
-        .windows(2)
-        .map(|pair| pair[1].intended.since(pair[0].intended))
-        .collect();
-    distances.sort_unstable();
-    distances.get(distances.len() / 2).copied().unwrap_or_default()
 }

@@ -240,7 +240,7 @@ impl Overload {
         let recovery: BTreeMap<String, SystemRecovery> = systems
             .map(|(name, it)| (name.clone(), analyze_recovery(history, it)))
             .collect();
-        let budgets = evaluate_budgets(history, &recovery);
+        let budgets = evaluate_budgets(history, &recovery, &crate::operations::operations(history));
         history.latency_margin = Duration::ZERO;
         budgets
     }

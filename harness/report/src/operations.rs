@@ -15,7 +15,7 @@ use firedrill_recovery::Measurement;
 use serde::Serialize;
 
 use crate::{
-    cut_over::{Gap, Traffic, longest_gap, on_moved_conversations},
+    cut_over::{Gap, Traffic, TrafficBuilder, edges, longest_gap, on_moved_conversations},
     redundancy::Redundancy,
 };
 
@@ -163,34 +163,66 @@ pub(crate) fn operations(history: &History) -> Vec<OperationMetrics> {
 
 /// What all operations on one system are measured against.
 struct SystemIndex<'a> {
-    /// The last attempts of user-facing operations, by shard.
+    system: &'a SystemView,
+    /// The [`edges`] of the times that matter: the steady phase and the admin operations.
+    edges: Vec<Nanos>,
+    /// The [`requests`] by shard.
     shards: BTreeMap<&'a str, Traffic<'a>>,
     redundancy: Redundancy,
 }
 
 impl<'a> SystemIndex<'a> {
     fn of(history: &History, system: &'a SystemView) -> Self {
-        let mut requests: BTreeMap<&str, Vec<Attempt<'_>>> = BTreeMap::new();
-        for op in system.attempts().filter(|op| op.last && op.outcome != Outcome::Shed) {
-            if matches!(op.class, Class::Send | Class::Put | Class::Request) {
-                requests.entry(&op.labels.shard).or_default().push(op);
-            }
+        let mut intervals = Vec::from_iter(history.phases.window(Phase::Steady, history.ended));
+        for migration in history.migrations.iter().filter(|it| it.system == system.name) {
+            let Some((began, ended)) = span(history, migration) else {
+                continue;
+            };
+            let moves = migration.moves.iter().flat_map(|one| &one.phases);
+            let phases = migration.phases.iter().chain(moves);
+            let windows = phases
+                .map(|it| (it.from, it.to.unwrap_or(ended)))
+                .chain([(began, ended)]);
+            intervals.extend(windows.map(|(from, to)| (from, to.plus(CUT_OVER_TAIL))));
         }
-        let index = |(shard, requests)| (shard, Traffic::new(requests, history.load_end()));
+        let edges = edges(intervals);
+        let mut shards: BTreeMap<&str, TrafficBuilder<'_>> = BTreeMap::new();
+        for op in requests(system) {
+            shards.entry(&op.labels.shard).or_default().add(op, &edges);
+        }
+        let shards = shards
+            .into_iter()
+            .map(|(shard, it)| (shard, it.finish(history.load_end())));
         Self {
-            shards: requests.into_iter().map(index).collect(),
+            system,
+            edges,
+            shards: shards.collect(),
             redundancy: Redundancy::of(system),
         }
     }
 }
 
-fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -> Option<OperationMetrics> {
-    let fault = fault_of(history, it);
+/// Returns the last attempts of user-facing operations.
+fn requests(system: &SystemView) -> impl Iterator<Item = Attempt<'_>> + Clone {
+    let last = system.attempts().filter(|op| op.last && op.outcome != Outcome::Shed);
+    last.filter(|op| matches!(op.class, Class::Send | Class::Put | Class::Request))
+}
+
+/// Returns when an admin operation began and ended.
+fn span(history: &History, it: &Migration) -> Option<(Nanos, Nanos)> {
     let observed_end = it.ended.as_ref().map(|(_, at, _)| *at);
     // If no phase was observed, the operation starts when it was accepted.
-    let began = it.began().or_else(|| fault?.effective).or(observed_end)?;
+    let began = it
+        .began()
+        .or_else(|| fault_of(history, it)?.effective)
+        .or(observed_end)?;
     // If no end was observed, the operation lasts until the load ends.
-    let ended = observed_end.unwrap_or_else(|| history.load_end()).max(began);
+    Some((began, observed_end.unwrap_or_else(|| history.load_end()).max(began)))
+}
+
+fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -> Option<OperationMetrics> {
+    let fault = fault_of(history, it);
+    let (began, ended) = span(history, it)?;
     let shards = fault.map(|fault| fault.shards.clone()).unwrap_or_default();
     let is_affected = |shard: &str| shards.is_empty() || shards.iter().any(|it| it == shard);
     let shards = index.shards.iter().filter(|(shard, _)| is_affected(shard));
@@ -224,14 +256,19 @@ fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -
         .iter()
         .filter_map(|one| gap_of(moved(one).as_slice(), one, ended));
     // A split affects only the conversations that move; the rest of the shard is served throughout.
-    let relocated = match fault_of(history, it) {
-        Some(fault) if fault.effects.moves_keys => on_moved_conversations(&requests, (began, ended)),
-        _ => Vec::new(),
-    };
-    let relocated = Traffic::new(relocated, history.load_end());
-    let affected = match relocated.requests.is_empty() {
-        true => &requests[..],
-        false => &[&relocated],
+    let mut relocated = None;
+    if fault.is_some_and(|fault| fault.effects.moves_keys) {
+        let candidates = self::requests(index.system).filter(|op| is_affected(&op.labels.shard));
+        for op in on_moved_conversations(candidates, (began, ended)) {
+            relocated
+                .get_or_insert_with(TrafficBuilder::default)
+                .add(op, &index.edges);
+        }
+    }
+    let relocated = relocated.map(|it| it.finish(history.load_end()));
+    let affected = match &relocated {
+        Some(relocated) => &[relocated],
+        None => &requests[..],
     };
     let own = longest_gap(affected, &cut_overs);
     let gap = own.into_iter().chain(move_gaps).max_by_key(|gap| gap.duration);
@@ -255,7 +292,7 @@ fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -
             None => fault.map(|fault| fault.evidence.clone()).unwrap_or_default(),
         },
         began_ms: round(began.as_millis_f64()),
-        ended_ms: observed_end.map(|at| round(at.as_millis_f64())),
+        ended_ms: it.ended.as_ref().map(|(_, at, _)| round(at.as_millis_f64())),
         lasted_ms: ms(ended.since(began)),
         lasted_bound_ms: ns(it.bound_ns()),
         taken_over: it.taken_over,

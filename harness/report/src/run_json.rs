@@ -17,7 +17,7 @@ use crate::{
     extension,
     load::LoadSummary,
     nodes,
-    operations::{OperationMetrics, operations},
+    operations::OperationMetrics,
     pod_restarts::{self, RestartBreakdown},
     render_error::RenderError,
     repeated::FaultDistribution,
@@ -209,7 +209,7 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
             .collect(),
         data_loss: crate::headline::data_loss(analysis).ok(),
         repeated: &analysis.repeated,
-        operations: operations(&analysis.history),
+        operations: analysis.operations.clone(),
         pod_restarts: pod_restarts::breakdowns(analysis),
         sections: extension::sections(&analysis.history)
             .map(|it| (it.key, it.json))

@@ -14,7 +14,7 @@ use crate::{
     budget::BudgetVerdict,
     extension,
     headline::{self, TABLE_METRICS, answers, distinct_rows, is_main_row},
-    operations::{MoveMetrics, operations},
+    operations::MoveMetrics,
     series::Series,
     sparkline::bar,
 };
@@ -259,7 +259,7 @@ fn faults(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
 
 /// Writes each admin operation's outcome, phase durations and client impact.
 fn phases(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::Result {
-    let found = operations(&analysis.history);
+    let found = &analysis.operations;
     if found.is_empty() {
         return Ok(());
     }

@@ -75,7 +75,7 @@ fn every_metric_honours_or_rejects_every_selector() {
         (row.detect_ms, row.failover_ms) = (own, own);
         (row.replica_catch_up_ms, row.all_clear_after_heal_ms) = (own, own);
     }
-    let template = &operations(&analysis.history)[0];
+    let template = &analysis.operations[0];
     let admin = [("main", "1-kill", 1_u32), ("main", "2-kill", 2), ("other", "3-kill", 3)].map(|(system, id, size)| {
         let (ms, mut it) = (f64::from(size), template.clone());
         (it.system, it.id, it.failed) = (system.to_owned(), id.to_owned(), size.into());

@@ -1,18 +1,16 @@
 //! The tables of admin operations, their phases and their moves.
 
-use firedrill_core::history::History;
 use firedrill_recovery::Measurement;
 
 use super::table::{NO_VALUE, Table};
-use crate::operations::{OperationMetrics, operations};
+use crate::operations::OperationMetrics;
 
-pub(super) fn operation_tables(history: &History) -> Vec<Table> {
-    let operations = operations(history);
+pub(super) fn operation_tables(operations: &[OperationMetrics]) -> Vec<Table> {
     vec![
-        outcomes(&operations),
-        client_impact(&operations),
-        phases(&operations).collapsed("Phases"),
-        moves(&operations).collapsed("Moves"),
+        outcomes(operations),
+        client_impact(operations),
+        phases(operations).collapsed("Phases"),
+        moves(operations).collapsed("Moves"),
     ]
 }
 

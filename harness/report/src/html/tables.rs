@@ -66,7 +66,7 @@ pub(super) fn sections(analysis: &RunAnalysis) -> Vec<Section> {
         ("Nodes", vec![nodes]),
         ("Pod restarts", vec![restarts(analysis)]),
         ("Faults", faults(history)),
-        ("Admin operations", operation_tables(history)),
+        ("Admin operations", operation_tables(&analysis.operations)),
         ("The real incident", incident(history)),
     ];
     let section = |(title, mut tables): (&'static str, Vec<Table>)| {

@@ -15,7 +15,6 @@ use crate::{
     fault_names,
     headline::{is_main_class, slowest_recoveries},
     losses::Losses,
-    operations::operations,
 };
 
 /// The colour of a recovery that succeeded.
@@ -100,9 +99,9 @@ pub(super) fn incident(history: &History) -> Lane {
 }
 
 /// Returns the lane of faults, and that of the phases of admin operations.
-pub(super) fn faults_and_phases(history: &History, system: &SystemView) -> [Lane; 2] {
-    let mut operations = operations(history);
-    operations.retain(|it| it.system == system.name);
+pub(super) fn faults_and_phases(analysis: &RunAnalysis, system: &SystemView) -> [Lane; 2] {
+    let history = &analysis.history;
+    let operations = Vec::from_iter(analysis.operations.iter().filter(|it| it.system == system.name));
     let window = |fault: &FaultWindow| Some((ms(fault.effective?), ms(fault.ended().unwrap_or(history.ended))));
     let faults = history.faults_of(&system.name).filter(|it| it.parent.is_none());
     let faults = faults.filter_map(|fault| {

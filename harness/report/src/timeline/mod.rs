@@ -119,7 +119,7 @@ impl SystemTimeline {
             name: system.name.clone(),
             outages: union(outages.iter().flat_map(|lane| &lane.bars)),
             recovered: recovered.map(|bar| bar.to_ms).collect(),
-            lanes: lanes::faults_and_phases(history, system)
+            lanes: lanes::faults_and_phases(analysis, system)
                 .into_iter()
                 .chain([recovery])
                 .chain(outages)
