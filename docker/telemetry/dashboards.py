@@ -128,6 +128,8 @@ def overview():
     lost = final("firedrill_writes", 'firedrill_write_state=~"lost|unverified"')
     bound = final("firedrill_recovery_error_bound_seconds", RECOVER)
     violations = f"max by (firedrill_run_id, firedrill_system, firedrill_check) ({final('firedrill_violations_total')})"
+    # A series begins with its violation. Zero is shown only for a run that reports something.
+    violations = f"sum by (firedrill_check) ({violations}) or on () 0 * count({final('firedrill_operations_total')})"
     return board("run", "run overview", "10m", [
         coloured(number("Verdicts", "none", verdicts, "{{firedrill_verdict}}", pending)),
         number("Time to recover (worst)", "s", f"max by (firedrill_class) ({final(DURATION, RECOVER)})", by_class, pending),
@@ -135,7 +137,7 @@ def overview():
         number("Runs without a recovery time", "none", f"sum(max by (firedrill_run_id) ({unfinished()}))", "runs", pending),
         number("Downtime (worst)", "s", f"max by (firedrill_class) ({final(DURATION, DOWNTIME)})", by_class, pending),
         number("Acknowledged writes (worst)", "none", f"max by (firedrill_write_state) ({lost})", "{{firedrill_write_state}}", "unknown"),
-        number("Checks violated during the run", "none", f"sum by (firedrill_check) ({violations})", "{{firedrill_check}}", "none", 24),
+        number("Checks violated during the run", "none", violations, "{{firedrill_check}}", pending, 24),
         chart("Successes within 100 ms", "ops", query(extreme("min", f"sum by (firedrill_class) (max by ({CLASS}) ({timely}))"), by_class)),
         coloured(chart("Operations by outcome", "ops", query(
             f"sum by (firedrill_class, firedrill_outcome) (max by ({CLASS}, firedrill_outcome) ({rate}))",

@@ -110,8 +110,9 @@ pub(super) async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
     let exported: BTreeSet<_> = exported.map(|it| (it.name.as_str(), it.unit.as_str())).collect();
     let nodes = target_service::node::METRICS.iter().map(|it| (it.name, it.unit));
     let harness = firedrill::telemetry::METRICS.iter().map(|it| (it.name, it.unit));
-    // This run has no migration, and whether an attempt fails is chance.
-    let is_certain = |(name, _): &(&str, &str)| !name.contains("migration") && !name.ends_with("errors");
+    // This run has no migration or violation, and whether an attempt fails is chance.
+    let is_certain =
+        |(name, _): &(&str, &str)| !["migration", "violations", "errors"].iter().any(|it| name.contains(it));
     let expected: BTreeSet<_> = nodes
         .chain(harness)
         .chain([("rpc.server.call.duration", "s")])
