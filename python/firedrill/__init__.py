@@ -1,23 +1,31 @@
 """Drives a firedrill controller: start a cluster, inject faults, and assert on recovery and data loss.
 
-All times are in seconds. docs/grpc.md in the repository is the guide.
+All times are in seconds. docs/grpc.md in the repository is the guide. `Driver` connects firedrill to another
+kind of system; see docs/drivers.md.
 """
 
 from .cluster import Cluster, Fault
 from .controller import Controller
+from .driver import Connection, Driver, Node, Operation, Session, Status
 from .errors import ControllerError, Error, Failed, Inconclusive, NeverRecovered, Rejected
 from .results import Recovery, Time
 
 __all__ = [
     "Cluster",
+    "Connection",
     "Controller",
     "ControllerError",
+    "Driver",
     "Error",
     "Failed",
     "Fault",
     "Inconclusive",
     "NeverRecovered",
+    "Node",
+    "Operation",
     "Recovery",
     "Rejected",
+    "Session",
+    "Status",
     "Time",
 ]

@@ -37,4 +37,4 @@ class ControllerError(Error):
 
 
 class Rejected(Exception):
-    """Raise this from an operation that certainly had no effect. Any other exception leaves its outcome unknown."""
+    """Raise this from an operation that certainly had no effect."""

@@ -1,6 +1,9 @@
 //! `firedrill new`: creates a commented scenario file from a template.
 
-use std::{io::Write as _, path::PathBuf};
+use std::{
+    io::Write as _,
+    path::{Path, PathBuf},
+};
 
 use clap::ValueEnum;
 use firedrill::scenario::{Name, Preset};
@@ -15,6 +18,7 @@ const EXAMPLES: &str = "\
 Examples:
   firedrill new my-drill                           writes my-drill.yaml
   firedrill new --system nats                      writes nats-drill.yaml; see `firedrill list presets`
+  firedrill new --driver python chat               writes chat.yaml and chat_driver.py
   firedrill new --kind command --out drills/db.yaml db-drill
 An existing file is never overwritten.";
 
@@ -22,12 +26,15 @@ An existing file is never overwritten.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The scenario's name: lower-case letters, digits and dashes; defaults to PRESET-drill
-    #[arg(required_unless_present = "system")]
+    /// The scenario's name: lower-case letters, digits and dashes; defaults to PRESET-drill or pubsub
+    #[arg(required_unless_present_any = ["system", "driver"])]
     name: Option<String>,
     /// Start from a built-in system, such as nats
     #[arg(long, value_name = "PRESET", conflicts_with = "kind", value_parser = Preset::named)]
     system: Option<&'static Preset>,
+    /// Also write a driver in this language, beside the scenario
+    #[arg(long, value_enum, value_name = "LANGUAGE", conflicts_with_all = ["kind", "system"])]
+    driver: Option<Language>,
     /// Kind of system under test
     #[arg(long, value_enum, default_value_t)]
     kind: Kind,
@@ -46,9 +53,18 @@ pub(crate) enum Kind {
     Command,
 }
 
+/// The languages with a template for a driver.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Language {
+    /// A driver for Redis pub/sub, to adapt to your system
+    Python,
+}
+
 const MESSAGING: &str = include_str!("templates/messaging.yaml");
 const COMMAND: &str = include_str!("templates/command.yaml");
 const PRESET: &str = include_str!("templates/preset.yaml");
+const PYTHON_DRIVER: &str = include_str!("../../../python/examples/pubsub_driver.py");
+const PYTHON_SCENARIO: &str = include_str!("../../../python/examples/pubsub_driver.yaml");
 /// PostgreSQL does not fail over by itself.
 const PROMOTION: &str = "  - { at: 2s, exec: { on: { node: n2 }, command: [sh, promote] } }\n";
 
@@ -63,9 +79,13 @@ pub(crate) fn template(kind: Kind, name: &str) -> String {
 
 pub(crate) fn main(args: &Args) -> Ended {
     let default_name = args.system.map(|preset| format!("{}-drill", preset.name));
-    let name = args.name.clone().or(default_name).unwrap_or_default();
+    let name = args.name.clone().or(default_name);
+    let name = name.unwrap_or_else(|| "pubsub".to_owned());
     name.parse::<Name>().or_exit(Exit::Usage)?;
     let path = args.out.clone().unwrap_or_else(|| format!("{name}.yaml").into());
+    if let Some(Language::Python) = args.driver {
+        return with_python_driver(&name, &path);
+    }
     let text = match args.system {
         Some(preset) => {
             let promotion = if preset.name == "postgres" { PROMOTION } else { "" };
@@ -74,9 +94,49 @@ pub(crate) fn main(args: &Args) -> Ended {
         }
         None => template(args.kind, &name),
     };
-    let written = std::fs::File::create_new(&path).and_then(|mut file| file.write_all(text.as_bytes()));
-    let path = path.display();
-    written.or_fail_to(format!("write {path}"), Exit::Usage)?;
-    out(&format!("wrote {path}\nnext: firedrill plan {path}\n"));
+    create_all(&[(&path, &text)])?;
+    out(&format!("next: firedrill plan {}\n", path.display()));
+    Ok(Exit::Pass)
+}
+
+fn with_python_driver(name: &str, path: &Path) -> Ended {
+    // The suffix keeps a scenario named `redis` from shadowing that module.
+    let driver = path.with_file_name(format!("{}_driver.py", name.replace('-', "_")));
+    // A JSON string is valid YAML, whatever the path contains.
+    let quoted = serde_json::Value::from(driver.to_string_lossy()).to_string();
+    let scenario = PYTHON_SCENARIO
+        .replace("name: pubsub-driver", &format!("name: {name}"))
+        .replace("python/examples/pubsub_driver.py", &quoted);
+    create_all(&[(path, &scenario), (&driver, PYTHON_DRIVER)])?;
+    let (path, driver) = (path.display(), driver.display());
+    out(&format!(
+        "next: install redis-server, and in firedrill's repository run: pip install ./python redis
+      firedrill driver test -- python3 {driver}
+      firedrill run {path}
+then: replace the calls in {driver} and the `command` in {path} with those of your system
+"
+    ));
+    Ok(Exit::Pass)
+}
+
+/// Creates all of the files or none, and overwrites nothing.
+fn create_all(files: &[(&Path, &str)]) -> Ended {
+    let mut created = Vec::new();
+    for &(path, text) in files {
+        let written = std::fs::File::create_new(path).and_then(|mut file| {
+            created.push(path);
+            file.write_all(text.as_bytes())
+        });
+        if written.is_err() {
+            for path in &created {
+                // The first error is the one to report.
+                let _ = std::fs::remove_file(path);
+            }
+        }
+        written.or_fail_to(format!("write {}", path.display()), Exit::Usage)?;
+    }
+    for path in created {
+        out(&format!("wrote {}\n", path.display()));
+    }
     Ok(Exit::Pass)
 }

@@ -37,6 +37,23 @@ fn new_scenario_validates_and_plans() {
 }
 
 #[test]
+fn new_writes_a_driver_with_its_scenario_or_neither() {
+    let bench = Bench::new();
+    let read = |file: &str| std::fs::read_to_string(bench.path(file)).unwrap();
+    std::fs::create_dir(bench.path("a,b")).unwrap();
+    let command = "new --driver python --out a,b/x.yaml my-chat";
+    assert!(stdout(&bench, command, 0).contains("firedrill run a,b/x.yaml"));
+    assert_eq!(stdout(&bench, "validate a,b/x.yaml", 0), "ok      a,b/x.yaml my-chat\n");
+    assert!(read("a,b/x.yaml").contains(r#"driver: [python3, "a,b/my_chat_driver.py"]"#));
+    assert!(read("a,b/my_chat_driver.py").contains("(firedrill.Driver)"));
+
+    std::fs::write(bench.path("pubsub_driver.py"), "mine").unwrap();
+    stdout(&bench, "new --driver python", 2);
+    assert_eq!(read("pubsub_driver.py"), "mine");
+    assert!(!bench.path("pubsub.yaml").exists());
+}
+
+#[test]
 fn invalid_files_exit_with_3_and_a_location() {
     let bench = with_scenario();
     let mut bomb = "a: &a [x, x, x, x, x, x, x, x]\n".to_owned();

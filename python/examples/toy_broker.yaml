@@ -1,0 +1,21 @@
+# From the repository root, after `pip install ./python`: firedrill run python/examples/toy_broker.yaml
+# It passes. With starve, drop-cross-node or forget-offline in place of `none`, it fails with exit code 7.
+version: 2
+name: toy-broker
+description: Some of the 50 subscribers of a topic go offline, and all of them still get every message.
+system:
+  kind: command
+  nodes: 3
+  command: [python/examples/toy_broker.py, --bug, none, --name, "{name}", --listen, "{listen:client}",
+            --peer-listen, "{listen:peer}", --peers, "{peers}"]
+  ports: [client, peer]
+  peers: "{name}={address:peer}"
+  ready: { tcp: client }
+  driver: [python3, python/examples/toy_driver.py]
+  guarantee: [at_least_once]
+load:
+  - { send: { users: 50, topics: 1 }, rate: 10/s }
+steady_state: { for: 1s, timeout: 20s, require: ["send.success >= 99%"] }
+steps:
+  - { at: 500ms, disconnect: { share: 0.2 }, heal_after: 1s }
+settle: { stable_for: 1s, timeout: 5s }
