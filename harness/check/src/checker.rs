@@ -67,8 +67,12 @@ pub struct Policy {
 /// Something that a system with a driver may not provide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Requirement {
-    /// The guarantee `exactly_once`.
-    ExactlyOnce,
+    /// The guarantee `exactly_once` or `at_least_once`.
+    NoLoss,
+    /// The guarantee `exactly_once` or `at_most_once`.
+    NoDuplicates,
+    /// The guarantee `sender_ordered` or `ordered`.
+    SenderOrder,
     /// The guarantee `ordered`.
     Order,
     /// Sequence numbers that the system assigns. Those of a driver's consumer are the harness's own count.

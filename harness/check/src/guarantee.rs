@@ -1,6 +1,6 @@
 //! Decides which checks apply to a system that is tested through a driver.
 
-use firedrill_core::history::SystemView;
+use firedrill_core::{history::SystemView, plan::Order};
 
 use crate::{Finding, Requirement, Verdict};
 
@@ -8,8 +8,10 @@ use crate::{Finding, Requirement, Verdict};
 pub(crate) fn excuse(system: &SystemView, requires: Option<Requirement>) -> Option<&'static str> {
     let guarantee = system.guarantee?;
     match requires? {
-        Requirement::ExactlyOnce => (!guarantee.exactly_once).then_some("the guarantee is `at_least_once`"),
-        Requirement::Order => (!guarantee.ordered).then_some("the guarantee does not include `ordered`"),
+        Requirement::NoLoss => guarantee.allows_loss.then_some("the guarantee allows loss"),
+        Requirement::NoDuplicates => guarantee.allows_duplicates.then_some("the guarantee allows duplicates"),
+        Requirement::SenderOrder => (guarantee.order < Order::PerSender).then_some("the guarantee includes no order"),
+        Requirement::Order => (guarantee.order < Order::Total).then_some("the guarantee does not include `ordered`"),
         Requirement::Cursors => Some("a driver's consumer has no cursor"),
     }
 }
@@ -20,7 +22,13 @@ pub(crate) fn apply(system: &SystemView, requires: Option<Requirement>, finding:
     let Some(why) = excuse(system, requires) else {
         return finding;
     };
-    let reason = match finding.violated {
+    // Without cursors, those checks count nothing real.
+    let violated = if requires == Some(Requirement::Cursors) {
+        0
+    } else {
+        finding.violated
+    };
+    let reason = match violated {
         0 => why.to_owned(),
         count => format!(
             "{} occurred {count} times, which is allowed because {why}",
@@ -30,6 +38,7 @@ pub(crate) fn apply(system: &SystemView, requires: Option<Requirement>, finding:
     Finding {
         verdict: Verdict::NotExercised,
         assertions: 0,
+        violated,
         counterexample: None,
         reason: Some(reason),
         ..finding

@@ -97,7 +97,7 @@ async fn measure(bench: &Bench) -> Result<()> {
         timeout: Duration::from_secs(5),
         set_up_timeout: Duration::ZERO,
         subscribe_timeout: firedrill::workload::client::SUBSCRIBE_TIMEOUT,
-        duplicates_allowed: false,
+        guarantee: firedrill::history::Guarantee::STRICTEST,
     });
     let in_process = redis_client(address)?;
     let mut table = Table::new(
@@ -184,6 +184,11 @@ impl wire::driver_server::Driver for RedisDriver {
     type PerformStream = Items<PerformResponse>;
     type ConsumeStream = Items<wire::ConsumedMessage>;
     type ReadLogStream = Items<wire::StoredItem>;
+    type ListenStream = Items<wire::ConnectionEvent>;
+
+    async fn listen(&self, _: Request<wire::ListenRequest>) -> Reply<Self::ListenStream> {
+        unimplemented()
+    }
 
     async fn perform(&self, request: Request<Streaming<PerformRequest>>) -> Reply<Self::PerformStream> {
         let (client, mut requests) = (Arc::clone(&self.0), request.into_inner());

@@ -5,6 +5,7 @@ mod selector_tests;
 
 use std::{cell::OnceCell, collections::BTreeMap, ops::Range, time::Duration};
 
+use firedrill_check::DataLoss;
 use firedrill_core::{
     base::{
         Nanos,
@@ -330,10 +331,24 @@ fn service_metrics(history: &History, system: &SystemView, sampler: &Sampler<'_>
         return Vec::new();
     };
     let measure = |window: Range<Nanos>| match expr.metric.name {
+        "lost" => lost(history, system, class),
         "refused_p99" => refused_p99(history, system, class, &group, &window),
         _ => service_metric(sampler.samples(class, &group, window), expr),
     };
     selected_windows(history, expr).into_iter().map(measure).collect()
+}
+
+/// Returns the number lost. The upper limit includes those that could not be verified.
+#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+fn lost(history: &History, system: &SystemView, class: Class) -> Measurement {
+    let loss = match class == Class::Deliver {
+        true => DataLoss::of_deliveries(history, system),
+        false => DataLoss::of(history, system),
+    };
+    match loss.acknowledged {
+        0 => Measurement::Unresolved,
+        _ => Measurement::interval(loss.lost as f64, 0.0, loss.unverified as f64),
+    }
 }
 
 fn service_metric<'a>(samples: impl Iterator<Item = Sample<'a>>, expr: &Expr) -> Measurement {

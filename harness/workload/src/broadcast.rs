@@ -10,7 +10,7 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 const MILLION: u64 = 1_000_000;
 
 /// The active directives, by fault ID.
-pub type Directives<T> = BTreeMap<String, T>;
+pub(crate) type Directives<T> = BTreeMap<String, T>;
 
 /// Converts a fraction to millionths.
 #[expect(
@@ -23,7 +23,7 @@ pub(crate) const fn millionths(share: f64) -> u64 {
 }
 
 /// Returns whether a device with the random number `drawn` falls within `share` millionths.
-pub const fn is_selected(share: u64, drawn: u64) -> bool {
+pub(crate) const fn is_selected(share: u64, drawn: u64) -> bool {
     drawn % MILLION < share
 }
 
@@ -71,13 +71,13 @@ impl<T> ClientBroadcast<T> {
     }
 
     /// Registers a device and returns its receiver for directives.
-    pub fn register(&self) -> watch::Receiver<Directives<T>> {
+    pub(crate) fn register(&self) -> watch::Receiver<Directives<T>> {
         self.counts.send_modify(|counts| counts.devices += 1);
         self.directives.subscribe()
     }
 
     /// Acknowledges a change for one device, with whether it was and is now affected.
-    pub fn acknowledged(&self, was: bool, is: bool) {
+    pub(crate) fn acknowledged(&self, was: bool, is: bool) {
         self.counts.send_modify(|counts| counts.acknowledged += 1);
         self.update_affected(was, is);
     }

@@ -9,7 +9,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use firedrill_core::history::{ErrorCode, Outcome, ReadItem};
 
-use crate::balancer::{Balancer, Route};
+use crate::{
+    balancer::{Balancer, Route},
+    messaging::SessionClient,
+};
 
 /// Why an attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -179,6 +182,11 @@ pub trait OpClient: Send + Sync + 'static {
 
     /// Creates the consumer, if the system is a broker. Called once.
     fn consumer(&self) -> Option<Arc<dyn Consumer>> {
+        None
+    }
+
+    /// Returns the client for a `send` load, if the system has sessions.
+    fn sessions(&self) -> Option<Arc<dyn SessionClient>> {
         None
     }
 

@@ -57,15 +57,15 @@ impl RateFactor {
 
 /// A client restart: its sequence number and the fraction of devices affected, in millionths.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClientRestart {
+pub(crate) struct ClientRestart {
     /// The number of restarts so far, including this one.
-    pub number: u64,
+    pub(crate) number: u64,
     share: u64,
 }
 
 impl ClientRestart {
     /// Returns whether a device is affected, given a random number drawn for that device and this restart.
-    pub const fn selects(self, drawn: u64) -> bool {
+    pub(crate) const fn selects(self, drawn: u64) -> bool {
         is_selected(self.share, drawn)
     }
 }
@@ -294,13 +294,13 @@ impl WorkloadControl {
     }
 
     /// Registers a device and returns its receiver for restarts.
-    pub fn register(&self) -> watch::Receiver<ClientRestart> {
+    pub(crate) fn register(&self) -> watch::Receiver<ClientRestart> {
         self.devices.fetch_add(1, Ordering::Relaxed);
         self.restart.subscribe()
     }
 
     /// Acknowledges a restart for one device, with whether it was affected.
-    pub fn acknowledged(&self, hit: bool) {
+    pub(crate) fn acknowledged(&self, hit: bool) {
         self.dropped.fetch_add(u64::from(hit), Ordering::Relaxed);
         self.acknowledged.send_modify(|acknowledged| *acknowledged += 1);
     }

@@ -20,11 +20,11 @@ pub struct DisconnectDirective {
 }
 
 /// The active disconnect directives, by fault ID.
-pub type DisconnectDirectives = Directives<DisconnectDirective>;
+pub(crate) type DisconnectDirectives = Directives<DisconnectDirective>;
 
 /// How long a device stays disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum DisconnectedUntil {
+pub(crate) enum DisconnectedUntil {
     /// Until this time.
     At(Nanos),
     /// Until the directive is released.
@@ -34,7 +34,7 @@ pub enum DisconnectedUntil {
 impl DisconnectDirective {
     /// Returns how long a device stays disconnected, or `None` if it is not affected. `rng` is the device's random
     /// stream for this directive.
-    pub fn disconnected_until(&self, mut rng: ChaCha8Rng) -> Option<DisconnectedUntil> {
+    pub(crate) fn disconnected_until(&self, mut rng: ChaCha8Rng) -> Option<DisconnectedUntil> {
         if !is_selected(self.share, rng.next_u64()) {
             return None;
         }
@@ -86,7 +86,7 @@ impl DisconnectControl {
     }
 
     /// Records that a device has reconnected on its own.
-    pub fn reconnected(&self) {
+    pub(crate) fn reconnected(&self) {
         self.update_affected(true, false);
     }
 }

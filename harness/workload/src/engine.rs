@@ -24,7 +24,7 @@ use crate::{
     control::WorkloadControl,
     meter::Meter,
     retry::{RetryBudget, back_off},
-    spec::RetrySpec,
+    spec::{LoadSpec, RetrySpec},
     stats::WorkloadStats,
     trace_context::{ATTEMPT, Sampler},
     user_tracker::UserTracker,
@@ -63,6 +63,18 @@ pub struct AttemptPolicy {
     pub timeout: Duration,
     /// `None` if only the number of attempts limits retries.
     pub budget: Option<Arc<Mutex<RetryBudget>>>,
+}
+
+impl AttemptPolicy {
+    /// Returns the policy of a load that starts at `now`, with a retry budget of its own.
+    #[must_use]
+    pub fn of(load: &LoadSpec, now: Nanos) -> Self {
+        Self {
+            retry: load.retry,
+            timeout: Duration::from_millis(load.op_timeout_ms),
+            budget: Some(Arc::new(Mutex::new(RetryBudget::new(load.retry, now)))),
+        }
+    }
 }
 
 /// A response that can add its details to the operation's recorded subject.
@@ -419,7 +431,21 @@ impl Engine {
         ended: Result<(), &CallFailure>,
         last: bool,
     ) {
-        let operation = self.operation(intent, attempt, sent);
+        self.record_attempt_at(None, intent, attempt, sent, ended, last);
+    }
+
+    /// Like [`Engine::record_attempt`], with the node that the attempt was sent to.
+    pub(crate) fn record_attempt_at(
+        &self,
+        node: Option<&str>,
+        intent: &Intent,
+        attempt: u32,
+        sent: Nanos,
+        ended: Result<(), &CallFailure>,
+        last: bool,
+    ) {
+        let mut operation = self.operation(intent, attempt, sent);
+        operation.node = node.map(str::to_owned);
         let attempt_result = AttemptResult {
             result: ended.map_err(Clone::clone),
             answered_by: None,

@@ -4,8 +4,9 @@
 //! regardless of earlier outcomes, and its latency is measured from that time.
 //!
 //! For a system that stores items or serves requests, implement [`client::OpClient`] and use [`items::ItemWorkload`].
+//! For one with sessions and deliveries, add a [`messaging::SessionClient`] and use [`messaging::MessagingWorkload`].
 //! For any other, implement [`Workload`]: a [`dispatcher::Dispatcher`] releases operations on schedule, an
-//! [`engine::Engine`] retries and records them, and long-lived clients register with [`WorkloadControl`] to take part
+//! [`engine::Engine`] retries and records them, and long-lived clients register as [`messaging::ClientFaults`] to take part
 //! in client faults.
 
 mod balancer;
@@ -18,6 +19,7 @@ pub mod dispatcher;
 pub mod engine;
 mod error;
 pub mod items;
+pub mod messaging;
 mod meter;
 mod noop;
 mod overdue;
@@ -39,12 +41,12 @@ use std::{
 };
 
 pub use balancer::{Balancer, Route};
-pub use broadcast::{ClientBroadcast, Directives, is_selected};
-pub use control::{ClientRestart, WorkloadControl};
-pub use disconnect::{DisconnectControl, DisconnectDirective, DisconnectDirectives, DisconnectedUntil};
+pub use broadcast::ClientBroadcast;
+pub use control::WorkloadControl;
+pub use disconnect::{DisconnectControl, DisconnectDirective};
 pub use error::WorkloadError;
 pub use noop::NoopWorkload;
-pub use pause::{PauseControl, PauseShares};
+pub use pause::PauseControl;
 pub use retry::{RetryBudget, back_off};
 pub use schedule::{MergedSchedules, Schedule, ScheduleError};
 pub use spec::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};

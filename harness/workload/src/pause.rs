@@ -7,7 +7,7 @@ use firedrill_core::base::{Nanos, RunClock};
 use crate::broadcast::{ClientBroadcast, DeviceCounts, Directives, millionths};
 
 /// The fraction of devices to pause, in millionths, by fault ID.
-pub type PauseShares = Directives<u64>;
+pub(crate) type PauseShares = Directives<u64>;
 
 /// Pauses devices and resumes them.
 pub type PauseControl = ClientBroadcast<u64>;

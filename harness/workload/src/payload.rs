@@ -15,10 +15,25 @@ pub const LENGTH_MIN: usize = MAGIC.len() + 8 + HASH_LENGTH;
 /// Returns the body of `item`, `length` bytes long but at least [`LENGTH_MIN`]. The padding differs for each item.
 #[must_use]
 pub fn encode(item: u64, length: usize) -> Bytes {
-    let length = length.max(LENGTH_MIN);
+    encode_with(item, &[], length)
+}
+
+/// Like [`encode`], and the padding starts with `author` (8 bytes, little endian).
+pub(crate) fn encode_from(author: u64, item: u64, length: usize) -> Bytes {
+    encode_with(item, &author.to_le_bytes(), length)
+}
+
+/// Returns the author in a body from [`encode_from`].
+pub(crate) fn author(body: &[u8]) -> Option<u64> {
+    Some(u64::from_le_bytes(*body.get(MAGIC.len() + 8..)?.first_chunk()?))
+}
+
+fn encode_with(item: u64, extra: &[u8], length: usize) -> Bytes {
+    let length = length.max(LENGTH_MIN + extra.len());
     let mut body = BytesMut::with_capacity(length + 8);
     body.put_slice(MAGIC);
     body.put_u64_le(item);
+    body.put_slice(extra);
     let mut block = 0;
     while body.len() < length - HASH_LENGTH {
         body.put_u64_le(xxh3_64_with_seed(&item.to_le_bytes(), block));

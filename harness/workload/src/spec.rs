@@ -17,6 +17,9 @@ pub struct LoadSpec {
     pub users: u32,
     /// Listening devices per account, from 1 to 10. Ignored by systems without deliveries.
     pub devices: u32,
+    /// The number of topics that the users of a `send` load share; 0 for direct messages.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub topics: u32,
     /// Payload size in bytes. Raised to the minimum that holds the item ID and checksum.
     pub size_bytes: u32,
     /// When operations are sent.

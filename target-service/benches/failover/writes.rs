@@ -60,6 +60,7 @@ impl Pace {
             class,
             users: 2,
             devices: 1,
+            topics: 0,
             size_bytes: SIZE,
             schedule: ScheduleSpec::Constant { per_s: 1.0 },
             retry: RetrySpec {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, DeviceEvent, HarnessKind, History, Input, Name, Outcome, Phase, SessionChange, SystemView},
+    history::{
+        Class, Delivery, DeviceEvent, HarnessKind, History, Input, Name, Outcome, Phase, SessionChange, SystemView,
+    },
 };
 
 use crate::{CheckAccumulator, Checker, Monitor, Policy, delivery::PerDevice, describe};
@@ -101,26 +103,44 @@ fn last_heal(history: &History, system: &SystemView, disturbed: Nanos) -> Option
 
 /// `current` devices had a stream, and had been reported up to date on it, when the drain timed out.
 fn check_drained(history: &History, system: &SystemView, current: usize, tally: &mut CheckAccumulator) {
-    let disturbed = history
-        .phases
-        .start(Phase::Drain)
-        .and(history.phases.start(Phase::Disturb));
+    let has_sessions = system.has_consumer() && !system.sessions.is_empty();
+    // A session that gets nothing is starved, even if that kept the run from its steady state.
+    let undisturbed = history.phases.start(Phase::WarmUp).filter(|_| has_sessions);
+    let disturbed = history.phases.start(Phase::Disturb).or(undisturbed);
+    let disturbed = history.phases.start(Phase::Drain).and(disturbed);
     let Some(healed) = disturbed.and_then(|at| last_heal(history, system, at)) else {
         return;
     };
     let timeout = history.harness.iter().find(|e| e.kind == HarnessKind::NotDrained);
     let Some(timeout) = timeout else { return };
     tally.add_assertions(1);
-    let missing = system.missing_deliveries().count();
-    if missing > 0 {
+    let mut pending: Box<dyn Iterator<Item = Delivery<'_>>> = match has_sessions {
+        // They log in again after the drain, which may release what the system held back.
+        true => Box::new(
+            system
+                .deliveries()
+                .filter(|it| it.is_due() && it.delivered.is_none_or(|at| at > timeout.at)),
+        ),
+        false => Box::new(system.missing_deliveries()),
+    };
+    if let Some(first) = pending.next() {
+        let (missing, last) = pending.fold((1, first), |(count, _), it| (count + 1, it));
         tally.violated(timeout.at, || {
             format!(
-                "{missing} deliveries were still pending when the drain timed out at {}; the last heal was at {}",
+                "{missing} deliveries were still pending when the drain timed out at {}; the last heal was at {}, and the \
+                 latest is {} to {}",
                 describe::timestamp(timeout.at),
-                describe::timestamp(healed)
+                describe::timestamp(healed),
+                describe::message(&last.item),
+                describe::device(last.user, last.device)
             )
         });
         return;
+    }
+    if has_sessions {
+        let at = describe::timestamp(timeout.at);
+        return tally
+            .inconclusive(|| format!("the drain timed out at {at}, perhaps because a session had not reconnected"));
     }
     let behind = system.devices.len() - current;
     // With several systems, the drain timeout may belong to another one.

@@ -16,7 +16,7 @@ impl Checker for DuplicateDelivered {
     }
 
     fn policy(&self) -> Policy {
-        Requirement::ExactlyOnce.into()
+        Requirement::NoDuplicates.into()
     }
 
     fn monitor(&self) -> Option<Monitor> {

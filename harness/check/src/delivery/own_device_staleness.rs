@@ -4,7 +4,7 @@
 use firedrill_core::history::{History, SystemView};
 
 use crate::{
-    CheckAccumulator, Checker, describe,
+    CheckAccumulator, Checker, Policy, Requirement, describe,
     durability::delivery_status::{DeliveryIndex, DeliveryStatus},
 };
 
@@ -17,6 +17,10 @@ impl Checker for OwnDeviceStaleness {
 
     fn description(&self) -> &'static str {
         "a message is delivered to its sender's other devices"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::NoLoss.into()
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use firedrill_core::{
     base::Nanos,
-    history::{ConsumerDrained, Delivery, History, NodeStatus, SystemView},
+    history::{CONSUMER, ConsumerDrained, Delivery, History, NodeStatus, SystemView},
 };
 
 /// The status of one message on one device.
@@ -27,6 +27,8 @@ pub enum DeliveryStatus {
     Dropped,
     /// Lost: the broker has nothing left for the consumer.
     Drained,
+    /// Lost: a driver's session logged in again and received a new message.
+    Overtaken,
     /// Not delivered, but possibly still pending.
     Unknown,
 }
@@ -42,13 +44,17 @@ impl DeliveryStatus {
                 format!("lost from the middle, position {position} is missing although {later_position} was delivered")
             }
             Self::Drained => "the broker reported that it had nothing left to deliver".to_owned(),
+            Self::Overtaken => "it logged in again at the end and got a new message, but not this one".to_owned(),
             _ => "lost from the end, and every node reports an empty backlog".to_owned(),
         }
     }
 
     /// Returns whether the delivery is definitely lost.
     pub const fn is_missing(self) -> bool {
-        matches!(self, Self::Skipped { .. } | Self::Dropped | Self::Drained)
+        matches!(
+            self,
+            Self::Skipped { .. } | Self::Dropped | Self::Drained | Self::Overtaken
+        )
     }
 }
 
@@ -57,8 +63,8 @@ pub struct DeliveryIndex<'a> {
     /// `None` for a driver's consumer, whose positions show nothing.
     devices: Option<&'a SystemView>,
     backlog_empty: bool,
-    /// When the broker last reported that it had nothing left for the consumer.
-    drained: Option<Nanos>,
+    /// When the broker last reported that it had nothing left for each session, or under `None` for all.
+    drained: BTreeMap<Option<u64>, Nanos>,
 }
 
 impl<'a> DeliveryIndex<'a> {
@@ -68,7 +74,10 @@ impl<'a> DeliveryIndex<'a> {
         Self {
             devices: has_devices.then_some(system),
             backlog_empty: has_devices && is_backlog_empty(history, system),
-            drained: system.events::<ConsumerDrained>().map(|event| event.at).max(),
+            drained: system
+                .events::<ConsumerDrained>()
+                .map(|it| (it.session, it.at))
+                .collect(),
         }
     }
 
@@ -81,13 +90,17 @@ impl<'a> DeliveryIndex<'a> {
         let stream = self
             .devices
             .and_then(|it| it.stream(delivery.user, delivery.device, item.log));
+        let drained = self.drained.get(&Some(delivery.session)).or(self.drained.get(&None));
         match stream.map(|it| it.furthest).zip(item.position) {
             Some((later_position, position)) if later_position > position => DeliveryStatus::Skipped {
                 position,
                 later_position,
             },
             _ if self.backlog_empty => DeliveryStatus::Dropped,
-            _ if self.drained.is_some_and(|at| at >= item.known_committed_at()) => DeliveryStatus::Drained,
+            _ if drained.is_some_and(|at| *at >= item.known_committed_at()) => match delivery.user {
+                CONSUMER => DeliveryStatus::Drained,
+                _ => DeliveryStatus::Overtaken,
+            },
             _ => DeliveryStatus::Unknown,
         }
     }

@@ -21,7 +21,7 @@ impl Checker for DuplicateStored {
     }
 
     fn policy(&self) -> Policy {
-        Requirement::ExactlyOnce.into()
+        Requirement::NoDuplicates.into()
     }
 
     fn monitor(&self) -> Option<Monitor> {
@@ -43,7 +43,7 @@ impl Checker for RetryDuplicate {
     }
 
     fn policy(&self) -> Policy {
-        Requirement::ExactlyOnce.into()
+        Requirement::NoDuplicates.into()
     }
 
     fn monitor(&self) -> Option<Monitor> {

@@ -16,7 +16,7 @@ use firedrill_core::{
 };
 
 use crate::{
-    CheckAccumulator, Checker,
+    CheckAccumulator, Checker, Policy, Requirement,
     cluster::replicas::ReplicaAgreement,
     describe,
     durability::delivery_status::{DeliveryIndex, DeliveryStatus},
@@ -33,6 +33,10 @@ impl Checker for LostAcked {
 
     fn description(&self) -> &'static str {
         "every acknowledged write is in the final read and is delivered to every recipient device"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::NoLoss.into()
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
@@ -65,31 +69,64 @@ impl DataLoss {
     /// Counts each acknowledged write of every system once, however many devices should have received it.
     #[must_use]
     pub fn count(history: &History) -> Self {
-        let mut loss = Self::default();
-        for system in history.systems.values() {
-            loss.acknowledged += system.totals.acknowledged;
-            let reads = system.final_reads();
-            let is_stored = |item: &Item<'_>| match reads.contains_key(item.log.as_str()) {
-                true => Some(system.is_stored(item.item)),
-                false => is_consumed_only(system).then_some(true),
-            };
-            let unconfirmed = (!is_consumed_only(system)).then(|| system.unconfirmed_items());
-            for item in unconfirmed.into_iter().flatten().filter(|it| it.acked.is_some()) {
-                loss.lost += u64::from(is_stored(&item) == Some(false));
-                loss.unverified += u64::from(is_stored(&item).is_none());
+        let each = history.systems.values().map(|system| Self::of(history, system));
+        each.fold(Self::default(), |sum, it| Self {
+            acknowledged: sum.acknowledged + it.acknowledged,
+            lost: sum.lost + it.lost,
+            unverified: sum.unverified + it.unverified,
+        })
+    }
+
+    /// Like [`DataLoss::count`], for one system.
+    #[must_use]
+    pub fn of(history: &History, system: &SystemView) -> Self {
+        let mut loss = Self {
+            acknowledged: system.totals.acknowledged,
+            ..Self::default()
+        };
+        let reads = system.final_reads();
+        let is_stored = |item: &Item<'_>| match reads.contains_key(item.log.as_str()) {
+            true => Some(system.is_stored(item.item)),
+            false => is_consumed_only(system).then_some(true),
+        };
+        let unconfirmed = (!is_consumed_only(system)).then(|| system.unconfirmed_items());
+        for item in unconfirmed.into_iter().flatten().filter(|it| it.acked.is_some()) {
+            loss.lost += u64::from(is_stored(&item) == Some(false));
+            loss.unverified += u64::from(is_stored(&item).is_none());
+        }
+        let index = DeliveryIndex::of(history, system);
+        let unconsumed = system.has_consumer().then(|| system.missing_deliveries());
+        let mut unconsumed = unconsumed
+            .into_iter()
+            .flatten()
+            .filter(|it| it.item.acked.is_some())
+            .peekable();
+        while let Some(delivery) = unconsumed.next() {
+            let mut is_lost = index.status(delivery).is_missing();
+            while let Some(other) = unconsumed.next_if(|it| it.item.item == delivery.item.item) {
+                is_lost |= index.status(other).is_missing();
             }
-            let index = DeliveryIndex::of(history, system);
-            let unconsumed = system.has_consumer().then(|| system.missing_deliveries());
-            for delivery in unconsumed.into_iter().flatten().filter(|it| it.item.acked.is_some()) {
-                match (is_stored(&delivery.item), index.status(delivery).is_missing()) {
-                    (Some(true), true) => loss.lost += 1,
-                    (Some(true), false) => loss.unverified += 1,
-                    (None, true) => (loss.lost, loss.unverified) = (loss.lost + 1, loss.unverified.saturating_sub(1)),
-                    (None, false) | (Some(false), _) => {}
-                }
+            match (is_stored(&delivery.item), is_lost) {
+                (Some(true), true) => loss.lost += 1,
+                (Some(true), false) => loss.unverified += 1,
+                (None, true) => (loss.lost, loss.unverified) = (loss.lost + 1, loss.unverified.saturating_sub(1)),
+                (None, false) | (Some(false), _) => {}
             }
         }
         loss
+    }
+
+    /// Counts the deliveries of one system instead: one for each message and device.
+    #[must_use]
+    pub fn of_deliveries(history: &History, system: &SystemView) -> Self {
+        let index = DeliveryIndex::of(history, system);
+        let count = |(lost, all), it| (lost + u64::from(index.status(it).is_missing()), all + 1);
+        let (lost, missing) = system.missing_deliveries().fold((0, 0), count);
+        Self {
+            acknowledged: system.totals.due,
+            lost,
+            unverified: missing - lost,
+        }
     }
 }
 
@@ -196,6 +233,7 @@ fn check_deliveries(history: &History, system: &SystemView, tally: &mut CheckAcc
         tally.inconclusive(|| {
             let message = describe::message(&item);
             let doubt = match system.has_consumer() {
+                true if !system.sessions.is_empty() => "new messages do not reach it either",
                 true => "the broker never reported that it had nothing left",
                 false => "not every node reports an empty backlog",
             };

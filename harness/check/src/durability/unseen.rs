@@ -3,7 +3,7 @@
 
 use firedrill_core::history::{History, SystemView};
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
 
 pub(crate) struct Unseen;
 
@@ -14,6 +14,10 @@ impl Checker for Unseen {
 
     fn description(&self) -> &'static str {
         "every acknowledged or observed message is delivered by the end of the run"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::NoLoss.into()
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {

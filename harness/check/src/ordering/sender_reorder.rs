@@ -20,7 +20,7 @@ impl Checker for SenderReorder {
     }
 
     fn policy(&self) -> Policy {
-        Requirement::Order.into()
+        Requirement::SenderOrder.into()
     }
 
     fn monitor(&self) -> Option<Monitor> {

@@ -76,8 +76,8 @@ fn a_violation_that_the_guarantee_allows_is_not_reported() {
     let reported = |exactly_once| {
         let mut header = script().header();
         header.plan.systems[0].guarantee = Some(Guarantee {
-            exactly_once,
-            ordered: true,
+            allows_duplicates: !exactly_once,
+            ..Guarantee::STRICTEST
         });
         Vec::from_iter(follow(header, &events).0.into_iter().map(|it| it.1.check))
     };

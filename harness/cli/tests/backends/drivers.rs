@@ -67,8 +67,8 @@ pub(super) fn unusable_driver_or_guarantee_is_not_blamed_on_the_system() {
     for (key, value, exit, text) in [
         ("driver", &["no-such-driver"][..], 4, "needs the driver"),
         ("driver", &["true"], 5, "exited with status 0"),
-        ("guarantee", &["ordered"], 3, "list either `at_least_once`"),
-        ("guarantee", &["at_least_once", "exactly_once"], 3, "list either"),
+        ("guarantee", &["ordered"], 3, "list one of `exactly_once`"),
+        ("guarantee", &["at_least_once", "exactly_once"], 3, "list one of"),
     ] {
         let scenario = scenario("correct", json!([])).system(json!({ key: value }));
         scenario.expect(exit, &[text]);

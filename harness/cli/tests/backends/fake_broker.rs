@@ -191,6 +191,11 @@ impl Driver for Broker {
     type PerformStream = Items<PerformResponse>;
     type ConsumeStream = Items<ConsumedMessage>;
     type ReadLogStream = Items<StoredItem>;
+    type ListenStream = Items<ConnectionEvent>;
+
+    async fn listen(&self, _: Request<ListenRequest>) -> Reply<Self::ListenStream> {
+        Err(Status::unimplemented("there are no sessions"))
+    }
 
     async fn configure(&self, request: Request<ConfigureRequest>) -> Reply<DriverFeatures> {
         lock(&self.state).nodes = request.into_inner().nodes;

@@ -166,6 +166,7 @@ fn scripted_run(number: u64) -> (ScriptedRun, Vec<Duration>) {
             class,
             users: USERS,
             devices: 1,
+            topics: 0,
             size_bytes: 32,
             schedule,
             // Retries would mask a partial error rate and leave no outage to detect.

@@ -184,7 +184,7 @@ fn settings_without_an_effect_are_rejected() {
         check(&start, &system, expected);
     }
     let guarantee = command("driver: [driver], guarantee: [at_least_once]");
-    check(&start, &guarantee, "no effect without a `put` load");
+    check(&start, &guarantee, "no effect without a `put` or `send` load");
     check(
         &format!("{HEADER}load: [{{ send: {{ users: 10 }}, rate: 1/s }}]\n"),
         "system: { kind: messaging, nodes: 3, login_limit: 90/s, disable_protections: [login_limit] }",

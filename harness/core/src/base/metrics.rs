@@ -60,7 +60,11 @@ impl MetricDef {
     /// Returns whether the metric has a value for each group of clients, as opposed to one for the whole system.
     #[must_use]
     pub fn is_per_group(&self) -> bool {
-        self.scope != Scope::Operation && !matches!(self.name, "detect" | "failover" | "replica_catch_up" | "all_clear")
+        self.scope != Scope::Operation
+            && !matches!(
+                self.name,
+                "detect" | "failover" | "replica_catch_up" | "all_clear" | "lost"
+            )
     }
 }
 
@@ -71,6 +75,12 @@ pub const METRICS: &[MetricDef] = &[
         Unit::Ratio,
         Scope::Service,
         "fraction of completed operations that succeeded",
+    ),
+    metric(
+        "lost",
+        Unit::Count,
+        Scope::Service,
+        "for `deliver`, the number of deliveries that never arrived; for `put`, of acknowledged writes that are gone",
     ),
     metric(
         "p50",

@@ -145,7 +145,7 @@ impl SystemView {
     }
 
     pub(super) fn register_consumer(&mut self) {
-        if self.has_consumer() {
+        if self.guarantee.is_some() && self.operations.is_consumed {
             self.add_device(CONSUMER, 0, CONSUMER).registered = Some(Nanos(0));
         }
     }

@@ -41,11 +41,13 @@ impl CustomEvent for DriverDelay {
     }
 }
 
-/// The broker had nothing left for the consumer. Everything that it stored by `at` has been delivered, or never will be.
+/// The broker had nothing left for the consumer, or for one session. Everything that it stored by `at` has been delivered, or never will be.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerDrained {
     /// The system.
     pub system: String,
+    /// The session, or `None` for the one consumer of a `put` load.
+    pub session: Option<u64>,
     /// When the broker was asked.
     pub at: Nanos,
 }

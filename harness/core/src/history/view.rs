@@ -172,10 +172,10 @@ impl SystemView {
         self.custom.iter().filter_map(Custom::get)
     }
 
-    /// Returns whether a driver's consumer is the recipient of its items.
+    /// Returns whether the recipients of its items are a driver's consumer or sessions.
     #[must_use]
     pub const fn has_consumer(&self) -> bool {
-        self.guarantee.is_some() && self.operations.is_consumed
+        self.guarantee.is_some() && !self.devices.is_empty()
     }
 
     /// Returns the number of attempts and arrivals.

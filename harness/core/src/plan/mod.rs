@@ -8,5 +8,5 @@ mod sections;
 
 pub use incident::{Confidence, Incident, Milestone};
 pub use model::{Plan, Start, Step, WhenEvent};
-pub use recorded::{Guarantee, InvalidPlan, RecordedLoad, RecordedPlan, RecordedSystem};
+pub use recorded::{Guarantee, InvalidPlan, Order, RecordedLoad, RecordedPlan, RecordedSystem};
 pub use sections::{CheckSelection, Expect, Scope, Settle, SteadyState, Validity};

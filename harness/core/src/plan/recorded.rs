@@ -37,21 +37,36 @@ impl RecordedSystem {
     }
 }
 
-/// What the system guarantees beyond keeping every acknowledged write.
+/// What a system guarantees about the writes that it acknowledges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Guarantee {
-    /// No item is stored or delivered twice.
-    pub exactly_once: bool,
-    /// An item acknowledged before another was sent to the same log is seen first.
-    pub ordered: bool,
+    /// An item may be lost. A budget then limits how many are.
+    pub allows_loss: bool,
+    /// An item may be stored or delivered twice.
+    pub allows_duplicates: bool,
+    /// The order within a log.
+    pub order: Order,
+}
+
+/// The order in which the items of one log are seen. Each includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Order {
+    /// None is guaranteed.
+    Any,
+    /// An item that was acknowledged before the same session sent another is seen first.
+    PerSender,
+    /// All observers see the same order.
+    Total,
 }
 
 impl Guarantee {
     /// The default: it excuses nothing.
     pub const STRICTEST: Self = Self {
-        exactly_once: true,
-        ordered: true,
+        allows_loss: false,
+        allows_duplicates: false,
+        order: Order::Total,
     };
 }
 

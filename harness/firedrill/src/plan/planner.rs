@@ -141,6 +141,13 @@ fn plan_step(
     if system.kind != Kind::Scripted {
         available.extend(backend.capabilities);
     }
+    let sends = |it: &LoadEntry| it.send.is_some() && it.system.as_deref().is_none_or(|wanted| wanted == name);
+    let lacks_sessions = system.has_driver() && !scenario.load.iter().any(sends);
+    if lacks_sessions && step.fault.needs().contains(&firedrill_system::capability::SESSIONS) {
+        return Err(PlanError::Capability(format!(
+            "step `{id}` needs sessions, which only a `send` load has; use one, or `reset` on the client plane"
+        )));
+    }
     let missing: Vec<Capability> = step.fault.needs().difference(&available).copied().collect();
     if !missing.is_empty() {
         let names: Vec<&str> = missing.iter().map(|capability| capability.name()).collect();
@@ -254,6 +261,7 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
         class,
         users,
         devices,
+        topics: load.send.as_ref().and_then(|send| send.topics).unwrap_or(0),
         size_bytes: u32::try_from(size).unwrap_or(u32::MAX),
         schedule: schedule(&load.rate),
         retry: load.retry.as_ref().map_or_else(RetrySpec::default, |retry| RetrySpec {

@@ -143,7 +143,7 @@ pub(super) fn check_registered(load: &Value) -> Result<(), SettingsError> {
     }
 }
 
-/// A direct-message load.
+/// A load of messages between users.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SendEntry {
@@ -152,6 +152,10 @@ pub struct SendEntry {
     /// Connected devices per account. Defaults to 1.
     #[serde(default = "one")]
     pub devices: u32,
+    /// With a driver: the number of topics. Each user subscribes to one and sends to it. Without topics, users send
+    /// direct messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub topics: Option<u32>,
     /// Message size. Defaults to 256B.
     #[serde(default = "message_size")]
     pub size: Size,

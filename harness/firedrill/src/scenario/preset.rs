@@ -71,10 +71,7 @@ impl Preset {
 
     /// Returns the scenario sections that it provides.
     pub(super) fn sections(&self) -> Result<Value, ScenarioError> {
-        let path = format!("preset {}", self.name);
-        let mut file = untyped(&path, self.text)?;
-        keep_spelling(&mut file, self.text);
-        sections(&path, self.text, &file)
+        Ok(read_file(&format!("preset {}", self.name), self.text, 1)?.value)
     }
 }
 

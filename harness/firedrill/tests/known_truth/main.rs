@@ -4,6 +4,7 @@
 //! `FIREDRILL_SEEDS=FROM..TO` replaces the default seeds. A failure prints its seed, script and scenario.
 
 mod script;
+mod sessions;
 mod target;
 
 use std::{

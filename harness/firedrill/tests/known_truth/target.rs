@@ -251,7 +251,7 @@ impl SystemSettings for Settings {
     fn validate(&self, _: &SystemEntry, _: &Systems<'_>, _: &str, _: &mut Findings<'_>) {}
 
     fn plan(&self, _: &str, _: &SystemEntry, _: &Systems<'_>) -> serde_json::Result<Value> {
-        let guarantee = json!({ "exactly_once": true, "ordered": false });
+        let guarantee = json!({ "allows_loss": false, "allows_duplicates": false, "order": "any" });
         Ok(json!({ "target": self.target, "driver": { "guarantee": guarantee } }))
     }
 
@@ -370,7 +370,7 @@ register_backend!(BackendInfo {
     disks: false,
     images: false,
     existing: false,
-    simulates: &["known_truth"],
+    simulates: &["known_truth", "known_sessions"],
     clean_up_run: |_, _, _| Box::pin(async { CleanupReport::default() }),
 });
 

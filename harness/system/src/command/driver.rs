@@ -56,7 +56,7 @@ impl Command {
             timeout: Duration::from_millis(timeout_ms.unwrap_or_default()),
             set_up_timeout: set_up_timeout.unwrap_or(START_TIMEOUT),
             subscribe_timeout: set_up_timeout.unwrap_or(SUBSCRIBE_TIMEOUT),
-            duplicates_allowed: !self.spec.driver.as_ref()?.guarantee.exactly_once,
+            guarantee: self.spec.driver.as_ref()?.guarantee,
         }))
     }
 }

@@ -32,6 +32,7 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_backend::{Backend, Capability, NodeSpec, START_TIMEOUT};
+use firedrill_core::history::Class;
 use firedrill_core::{
     base::{RunClock, lock},
     history::{NodeStatus, Recorder},
@@ -41,6 +42,7 @@ use firedrill_workload::{
     LoadSpec, RequestSpec, Workload,
     client::OpClient,
     items::{ItemConfig, ItemWorkload},
+    messaging::MessagingWorkload,
 };
 
 use self::{layout::Layout, members::Members, terms::InferredTerms};
@@ -273,7 +275,7 @@ impl System for Command {
             None => self.built_in_client(loads)?,
         };
         lock(&self.members).set_client(&client);
-        let workload = ItemWorkload::new(ItemConfig {
+        let config = ItemConfig {
             system: self.name.clone(),
             number: context.number,
             loads: loads.to_vec(),
@@ -282,8 +284,11 @@ impl System for Command {
             recorder: context.recorder,
             clock: context.clock,
             streams: context.streams,
-        });
-        Ok(Box::new(workload?))
+        };
+        Ok(match loads.iter().any(|load| load.class == Class::Send) {
+            true => Box::new(MessagingWorkload::new(config)?),
+            false => Box::new(ItemWorkload::new(config)?),
+        })
     }
 
     fn endpoints(&self) -> &dyn Endpoints {
@@ -307,6 +312,7 @@ impl System for Command {
         let operations = &self.spec.admin.operations;
         observe
             .into_iter()
+            .chain(self.spec.driver.as_ref().map(|_| capability::SESSIONS))
             .chain(operations.switchover.as_ref().map(|_| capability::LEADER_TRANSFER))
             .chain(operations.remove_member.as_ref().map(|_| capability::REMOVE_MEMBERS))
             .chain(self.spec.disk.map(|_| Capability::VOLATILE_DISK))

@@ -42,6 +42,7 @@ fn load() -> LoadSpec {
         class: Class::Request,
         users: 2,
         devices: 1,
+        topics: 0,
         size_bytes: 0,
         schedule: ScheduleSpec::Constant { per_s: 100.0 },
         retry: RetrySpec::default(),

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use firedrill_core::history::ReadItem;
+use firedrill_core::{history::ReadItem, plan::Guarantee};
 use firedrill_proto::firedrill::v1::{
     ConsumeRequest, DrainRequest, PerformRequest, ReadLogRequest, SetUpRequest, perform_request::Kind,
     perform_response::Outcome,
@@ -11,12 +11,13 @@ use firedrill_proto::firedrill::v1::{
 use firedrill_workload::{
     Balancer, Route,
     client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put},
+    messaging::SessionClient,
     payload,
 };
 use tokio::sync::watch;
 use tonic::Code;
 
-use super::{Driver, GROUP, call_failed, shorten};
+use super::{Driver, GROUP, call_failed, sessions::Sessions, shorten};
 
 const SET_UP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,8 +34,8 @@ pub struct ClientSettings {
     pub set_up_timeout: Duration,
     /// How long the consumer may take to subscribe.
     pub subscribe_timeout: Duration,
-    /// Whether a put may be stored twice. It is then retried after an unknown outcome, as a real publisher would.
-    pub duplicates_allowed: bool,
+    /// If it allows duplicates, a write is retried after an unknown outcome, as a real publisher would.
+    pub guarantee: Guarantee,
 }
 
 struct Client {
@@ -55,6 +56,38 @@ impl Driver {
             balancer: (!self.features.routes).then(|| Balancer::new(names)),
         })
     }
+
+    /// Repeats `SetUp` until it succeeds, for up to `timeout`.
+    pub(super) async fn set_up(&self, request: SetUpRequest, timeout: Duration) -> Result<(), String> {
+        let state = &self.state;
+        let mut last = "no answer".to_owned();
+        let repeat = async {
+            while self.failure().is_none() {
+                match self.rpc.clone().set_up(request.clone()).await {
+                    Err(status) if status.code() != Code::Unimplemented => {
+                        state.expect_unavailable("SetUp", &status);
+                        last = shorten(status.message());
+                    }
+                    _ => return,
+                }
+                state.clock.sleep(SET_UP_RETRY_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(timeout, repeat).await.is_err() {
+            state.fail(&format!(
+                "could not set up the system within `start_timeout` ({timeout:?}): {last}"
+            ));
+        }
+        self.failure().map_or(Ok(()), Err)
+    }
+}
+
+/// No node is at fault, and no retry can succeed.
+pub(super) fn driver_failed() -> CallFailure {
+    CallFailure {
+        retryable: false,
+        ..CallFailure::unknown("driver failed")
+    }
 }
 
 impl Client {
@@ -67,12 +100,8 @@ impl Client {
         }
         request.timeout_ms = u32::try_from(self.settings.timeout.as_millis()).unwrap_or(u32::MAX);
         let Some(response) = state.operations.perform(request).await else {
-            // No node is at fault, and no retry can succeed.
             route.take_node();
-            return AttemptResult::failed(CallFailure {
-                retryable: false,
-                ..CallFailure::unknown("driver failed")
-            });
+            return AttemptResult::failed(driver_failed());
         };
         let named = nodes.iter().find(|node| node.name == response.node);
         if !response.node.is_empty() && (named.is_none() || picked.is_some_and(|node| node.name != response.node)) {
@@ -137,7 +166,7 @@ impl OpClient for Client {
     }
 
     fn idempotent(&self) -> bool {
-        self.driver.features.idempotent || self.settings.duplicates_allowed
+        self.driver.features.idempotent || self.settings.guarantee.allows_duplicates
     }
 
     fn reads(&self) -> bool {
@@ -157,28 +186,20 @@ impl OpClient for Client {
         self.driver.features.consumes.then(|| Arc::new(consumer()) as _)
     }
 
+    fn sessions(&self) -> Option<Arc<dyn SessionClient>> {
+        let (driver, settings) = (Arc::clone(&self.driver), self.settings);
+        driver
+            .features
+            .sessions
+            .then(|| Arc::new(Sessions { driver, settings }) as _)
+    }
+
     async fn set_up(&self, logs: &[String]) -> Result<(), String> {
-        let (state, timeout) = (&self.driver.state, self.settings.set_up_timeout);
-        let mut last = "no answer".to_owned();
-        let repeat = async {
-            while self.driver.failure().is_none() {
-                let request = SetUpRequest { logs: logs.to_vec() };
-                match self.driver.rpc.clone().set_up(request).await {
-                    Err(status) if status.code() != Code::Unimplemented => {
-                        state.expect_unavailable("SetUp", &status);
-                        last = shorten(status.message());
-                    }
-                    _ => return,
-                }
-                state.clock.sleep(SET_UP_RETRY_INTERVAL).await;
-            }
+        let request = SetUpRequest {
+            logs: logs.to_vec(),
+            ..SetUpRequest::default()
         };
-        if tokio::time::timeout(timeout, repeat).await.is_err() {
-            state.fail(&format!(
-                "could not set up the system within `start_timeout` ({timeout:?}): {last}"
-            ));
-        }
-        self.driver.failure().map_or(Ok(()), Err)
+        self.driver.set_up(request, self.settings.set_up_timeout).await
     }
 
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {

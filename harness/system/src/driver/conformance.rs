@@ -9,7 +9,8 @@ use std::{
 
 use firedrill_core::base::lock;
 use firedrill_proto::firedrill::v1::{
-    DrainRequest, PerformRequest, ReadLogRequest, SetUpRequest, perform_request::Kind, perform_response::Outcome,
+    DrainRequest, PerformRequest, ReadLogRequest, Session, SetUpRequest, perform_request::Kind,
+    perform_response::Outcome,
 };
 use firedrill_workload::{STALL_MIN, payload};
 use tokio::{
@@ -115,11 +116,11 @@ pub async fn run(
     let (outcomes, ping) = hang(&driver).await;
     let none_ok = outcomes.iter().all(|(_, outcome)| *outcome != Outcome::Ok);
     check!(
-        "puts to a silent node end at their timeout, without success",
-        require(none_ok, || "a put was OK, but the node never answered".to_owned())
+        "operations on a silent node end at their timeout, without success",
+        require(none_ok, || "one was OK, but the node never answered".to_owned())
     );
     check!(
-        "pings are answered while puts hang",
+        "pings are answered while operations hang",
         require(ping < STALL_MIN, || format!(
             "a ping took {ping:?}; perform operations concurrently"
         ))
@@ -144,16 +145,28 @@ async fn perform(driver: &Driver, kind: Kind, item: u64) -> Outcome {
         item,
         body: body(item),
         id: 0,
+        connection: item + 1,
+        session: Some(Session {
+            user: format!("u{item}"),
+            device: 1,
+            inbox: format!("u{item}"),
+        }),
     };
     let response = driver.state.operations.perform(request).await;
     response.map_or(Outcome::Unspecified, |response| response.outcome())
 }
 
+const fn has_only_sessions(driver: &Driver) -> bool {
+    driver.features.sessions && !driver.features.reads && !driver.features.consumes
+}
+
 async fn operations_fail(driver: &Driver) -> CheckResult {
-    let outcomes = [
-        perform(driver, Kind::Put, 0).await,
-        perform(driver, Kind::Request, 0).await,
-    ];
+    let sessions = driver.features.sessions.then_some([Kind::Connect, Kind::Send]);
+    let others = (!has_only_sessions(driver)).then_some([Kind::Put, Kind::Request]);
+    let mut outcomes = Vec::new();
+    for kind in sessions.into_iter().chain(others).flatten() {
+        outcomes.push(perform(driver, kind, 0).await);
+    }
     require(!outcomes.contains(&Outcome::Ok), || {
         "it answered OK; wait for the system's acknowledgement".to_owned()
     })
@@ -177,8 +190,14 @@ async fn unavailable<T>(
 }
 
 async fn set_up_fails(driver: &Driver) -> CheckResult {
-    let logs = vec![LOG.to_owned()];
-    unavailable(driver, "SetUp", driver.rpc.clone().set_up(SetUpRequest { logs })).await
+    if has_only_sessions(driver) {
+        return CheckResult::Skipped("sessions may need no accounts");
+    }
+    let request = SetUpRequest {
+        logs: vec![LOG.to_owned()],
+        sessions: Vec::new(),
+    };
+    unavailable(driver, "SetUp", driver.rpc.clone().set_up(request)).await
 }
 
 async fn status_fails(driver: &Driver) -> CheckResult {
@@ -209,12 +228,17 @@ async fn drain_fails(driver: &Driver) -> CheckResult {
     unavailable(driver, "Drain", driver.rpc.clone().drain(DrainRequest {})).await
 }
 
-/// Sends many puts at once. Returns each item's outcome, and the round trip of a ping sent behind them.
+/// Starts many puts, or connects, at once. Returns each item's outcome, and the round trip of a ping sent behind them.
 async fn hang(driver: &Arc<Driver>) -> (Vec<(u64, Outcome)>, Duration) {
     let mut puts = JoinSet::new();
+    let kind = if has_only_sessions(driver) {
+        Kind::Connect
+    } else {
+        Kind::Put
+    };
     for item in 1..=CONCURRENT {
         let driver = Arc::clone(driver);
-        puts.spawn(async move { (item, perform(&driver, Kind::Put, item).await) });
+        puts.spawn(async move { (item, perform(&driver, kind, item).await) });
     }
     driver.state.clock.sleep(Duration::from_millis(100)).await;
     let ping = driver.ping().await.unwrap_or(Duration::MAX);

@@ -5,13 +5,14 @@
 //!
 //! - `process`: starts and ends the program.
 //! - `operations`: the `Perform` stream.
-//! - `client`: the workload's view of a driver.
+//! - `client` and `sessions`: the workloads' views of a driver.
 //! - `conformance`: the checks of `firedrill driver test`.
 
 mod client;
 pub mod conformance;
 mod operations;
 mod process;
+mod sessions;
 
 use std::{
     path::{Path, PathBuf},

@@ -31,6 +31,7 @@ fn scripted_run(outages: Vec<ScriptedOutage>) -> ScriptedRun {
             class: Class::Put,
             users: 8,
             devices: 1,
+            topics: 0,
             size_bytes: 32,
             schedule: ScheduleSpec::Constant { per_s: 200.0 },
             retry: RetrySpec {

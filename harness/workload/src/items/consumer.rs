@@ -139,10 +139,11 @@ impl Deliveries {
             let at = clock.now();
             if self.consumer.is_drained().await {
                 let system = self.engine.system.clone();
-                return self
-                    .engine
-                    .recorder
-                    .record(Event::custom(ConsumerDrained { system, at }));
+                return self.engine.recorder.record(Event::custom(ConsumerDrained {
+                    system,
+                    session: None,
+                    at,
+                }));
             }
             clock.sleep(RETRY_INTERVAL).await;
         }

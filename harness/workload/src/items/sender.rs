@@ -1,10 +1,6 @@
 //! Generates and dispatches the item workload's scheduled puts and requests.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
@@ -13,7 +9,7 @@ use firedrill_core::{
 
 use super::Shared;
 use crate::{
-    LoadSpec, MergedSchedules, RetryBudget, Route, Schedule, ScheduleSpec, WorkloadError,
+    LoadSpec, MergedSchedules, Route, Schedule, ScheduleSpec, WorkloadError,
     client::{OpClient, Put},
     dispatcher::{Dispatcher, Executor},
     engine::{AttemptPolicy, Intent},
@@ -92,7 +88,7 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
         Schedule::new(spec, begin, &engine.streams, &name).map_err(|error| WorkloadError::context(name, error))
     };
     let mut senders = Vec::new();
-    let policies: Vec<AttemptPolicy> = shared.loads.iter().map(|load| policy(load, begin)).collect();
+    let policies: Vec<AttemptPolicy> = shared.loads.iter().map(|load| AttemptPolicy::of(load, begin)).collect();
     for (number, load) in shared.loads.iter().enumerate() {
         schedules.add_paced(schedule(&load.schedule, begin, format!("load {number}"))?);
         senders.push(Sender {
@@ -145,14 +141,6 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
         });
     };
     Dispatcher::start(executor, engine.clock, schedules, Arc::clone(&engine.control), submit)
-}
-
-fn policy(load: &LoadSpec, now: Nanos) -> AttemptPolicy {
-    AttemptPolicy {
-        retry: load.retry,
-        timeout: Duration::from_millis(load.op_timeout_ms),
-        budget: Some(Arc::new(Mutex::new(RetryBudget::new(load.retry, now)))),
-    }
 }
 
 /// Returns the total number of sessions of `loads`. A `request` load has one per user and a `put` load has none.

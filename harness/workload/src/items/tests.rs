@@ -42,6 +42,7 @@ pub(super) fn load(class: Class, users: u32, probe: bool) -> LoadSpec {
         class,
         users,
         devices: 1,
+        topics: 0,
         size_bytes: 64,
         schedule: ScheduleSpec::Constant { per_s: 100.0 },
         retry: RetrySpec::default(),

@@ -1,18 +1,10 @@
 //! The generator trait for load classes other than `send`. A generator produces one operation for each scheduled
 //! instant.
 
-use std::{
-    future::Future,
-    pin::Pin,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{future::Future, pin::Pin, sync::Arc};
 
 use firedrill_core::base::Nanos;
-use firedrill_workload::{
-    RetryBudget,
-    engine::{AttemptPolicy, Intent},
-};
+use firedrill_workload::engine::{AttemptPolicy, Intent};
 use rand::Rng as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
@@ -64,13 +56,7 @@ pub(super) fn below(rng: &mut ChaCha8Rng, bound: usize) -> usize {
 
 /// Returns the timeout and retry policy of load `load`.
 pub(super) fn policy(chat: &ChatState, load: usize) -> AttemptPolicy {
-    let spec = &chat.plan.loads[load];
-    let budget = RetryBudget::new(spec.retry, chat.plan.engine.clock.now());
-    AttemptPolicy {
-        retry: spec.retry,
-        timeout: Duration::from_millis(spec.op_timeout_ms),
-        budget: Some(Arc::new(Mutex::new(budget))),
-    }
+    AttemptPolicy::of(&chat.plan.loads[load], chat.plan.engine.clock.now())
 }
 
 /// Runs `tasks`, at most `limit` at a time. Returns the results of those that did not panic, in order of completion.

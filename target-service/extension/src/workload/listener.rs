@@ -12,12 +12,12 @@ use firedrill_core::{
     history::{Delivered, Event, Notification, Outcome, SessionChange, Subject},
 };
 use firedrill_workload::{
-    ClientRestart, DisconnectDirectives, DisconnectedUntil, PauseShares, RetrySpec, back_off,
+    back_off,
     client::{AttemptResult, CallFailure},
     engine::Intent,
-    is_selected, payload,
+    messaging::{ClientFault, ClientFaults, RECONNECT},
+    payload,
 };
-use rand::Rng as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::watch;
 
@@ -34,16 +34,6 @@ use crate::history::Notice;
 
 /// Timeout for opening a stream or sending one acknowledgement.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Reconnect backoff with full jitter, like a real client's.
-const RECONNECT: RetrySpec = RetrySpec {
-    attempts: u32::MAX,
-    base_ms: 50,
-    cap_ms: 2000,
-    budget_percent: 0,
-    budget_per_s: 0,
-    back_off: true,
-    budget: true,
-};
 /// Error codes that require a new login: the session has ended, or the cluster was restored to a point before it.
 const SESSION_ENDED: &str = "SESSION_ENDED";
 const NO_SUCH_SESSION: &str = "NO_SUCH_SESSION";
@@ -71,9 +61,7 @@ pub(super) fn retry_if_session_ended<T>(mut attempt_result: AttemptResult<T>) ->
 /// Listens until stopped or until the fence ends the session.
 pub(super) async fn listen(chat: Arc<ChatState>, slot: usize) {
     let mode = chat.mode.subscribe();
-    let restart = chat.plan.engine.control.register();
-    let pause = chat.plan.engine.control.pause().register();
-    let disconnect = chat.plan.engine.control.disconnect().register();
+    let faults = ClientFaults::register(&chat.plan.engine, slot);
     let rng = chat.plan.engine.streams.stream(&format!("device {slot}"));
     let listener = Listener {
         device: Device::new(0, 0),
@@ -84,9 +72,7 @@ pub(super) async fn listen(chat: Arc<ChatState>, slot: usize) {
         failures: 0,
         acknowledging: None,
         mode,
-        restart,
-        pause,
-        disconnect,
+        faults,
         rng,
         actor: Actor::at_slot(&chat, slot),
         chat,
@@ -108,9 +94,7 @@ struct Listener {
     failures: u32,
     acknowledging: Option<AckFuture>,
     mode: watch::Receiver<Mode>,
-    restart: watch::Receiver<ClientRestart>,
-    pause: watch::Receiver<PauseShares>,
-    disconnect: watch::Receiver<DisconnectDirectives>,
+    faults: ClientFaults,
     rng: ChaCha8Rng,
 }
 
@@ -125,8 +109,12 @@ struct ResumeOperation {
 impl Listener {
     async fn run(mut self) {
         while self.mode() < Mode::Stop {
-            self.pause_if_requested().await;
-            self.stay_disconnected_if_requested().await;
+            if self.faults.must_pause() {
+                self.pause().await;
+            }
+            if self.faults.must_disconnect() {
+                unless_stopped(&self.chat, self.faults.stay_disconnected()).await;
+            }
             let lost = match self.connect().await {
                 Ok(mut stream) => {
                     let lost = self.follow(&mut *stream).await;
@@ -209,14 +197,11 @@ impl Listener {
             tokio::select! {
                 biased;
                 _ = self.mode.changed() => {}
-                Ok(()) = changed(&mut self.pause) => self.pause_if_requested().await,
-                Ok(()) = changed(&mut self.disconnect) => {
-                    if self.disconnected_until().is_some() {
-                        return Some(CallFailure::unknown(DISCONNECTED));
-                    }
-                    self.stay_disconnected_if_requested().await;
-                }
-                Ok(()) = self.restart.changed() => if let Some(failure) = self.restarted() { return Some(failure) },
+                fault = self.faults.next() => match fault {
+                    ClientFault::Pause => self.pause().await,
+                    ClientFault::Disconnect => return Some(CallFailure::unknown(DISCONNECTED)),
+                    ClientFault::Restart => return Some(CallFailure::unknown(RELAUNCHED)),
+                },
                 attempt_result = pending(&mut self.acknowledging) => {
                     self.acknowledging = None;
                     let now = self.now();
@@ -239,108 +224,14 @@ impl Listener {
         }
     }
 
-    /// Handles a client restart. If it selects this device, returns the failure that ends its stream and session.
-    fn restarted(&mut self) -> Option<CallFailure> {
-        let restart = *self.restart.borrow_and_update();
-        let engine = &self.chat.plan.engine;
-        let drawn = engine
-            .streams
-            .stream(&format!("relaunch {} {}", restart.number, self.actor.slot))
-            .next_u64();
-        let hit = restart.selects(drawn);
-        engine.control.acknowledged(hit);
-        hit.then(|| CallFailure::unknown(RELAUNCHED))
-    }
-
-    /// Returns whether an active pause selects this device.
-    fn should_pause(&mut self) -> bool {
-        let shares = self.pause.borrow_and_update().clone();
-        let streams = &self.chat.plan.engine.streams;
-        shares.iter().any(|(id, share)| {
-            let drawn = streams.stream(&format!("doze {id} {}", self.actor.slot)).next_u64();
-            is_selected(*share, drawn)
-        })
-    }
-
-    /// If a new pause selects this device, waits until it is lifted.
-    async fn pause_if_requested(&mut self) {
-        // An error means that the workload control was dropped.
-        if !self.pause.has_changed().unwrap_or(false) {
-            return;
-        }
-        let engine = Arc::clone(&self.chat.plan.engine);
-        if !self.should_pause() {
-            engine.control.pause().acknowledged(false, false);
-            return;
-        }
+    async fn pause(&mut self) {
         // Cancel any acknowledgement in flight.
         self.acknowledging = None;
         self.record(SessionChange::Paused);
-        engine.control.pause().acknowledged(false, true);
-        let mut mode = self.chat.mode.subscribe();
-        loop {
-            tokio::select! {
-                biased;
-                _ = mode.wait_for(|mode| *mode == Mode::Stop) => break,
-                changed = self.pause.changed() => {
-                    let paused = changed.is_ok() && self.should_pause();
-                    engine.control.pause().acknowledged(true, paused);
-                    if !paused {
-                        break;
-                    }
-                }
-            }
-        }
+        unless_stopped(&self.chat, self.faults.stay_paused()).await;
         let now = self.now();
         self.device.resumed(now);
         self.record(SessionChange::Resumed);
-    }
-
-    /// Returns how long the device must stay disconnected, if at all. Does not mark the directives as seen.
-    fn disconnected_until(&self) -> Option<DisconnectedUntil> {
-        let streams = &self.chat.plan.engine.streams;
-        let directives = self.disconnect.borrow();
-        let deadlines = directives.iter().filter_map(|(id, directive)| {
-            let rng = streams.stream(&format!("away {id} {}", self.actor.slot));
-            directive.disconnected_until(rng)
-        });
-        deadlines
-            .max()
-            .filter(|until| *until > DisconnectedUntil::At(self.now()))
-    }
-
-    /// If a new disconnect selects this device, waits until it is lifted or the device's reconnect time arrives.
-    async fn stay_disconnected_if_requested(&mut self) {
-        // An error means that the workload control was dropped.
-        if !self.disconnect.has_changed().unwrap_or(false) {
-            return;
-        }
-        self.disconnect.mark_unchanged();
-        let engine = Arc::clone(&self.chat.plan.engine);
-        let disconnect = engine.control.disconnect();
-        let mut until = self.disconnected_until();
-        disconnect.acknowledged(false, until.is_some());
-        let mut mode = self.chat.mode.subscribe();
-        while let Some(end) = until {
-            let reconnect_timer = async {
-                match end {
-                    DisconnectedUntil::At(at) => engine.clock.sleep_until(at).await,
-                    DisconnectedUntil::Released => std::future::pending().await,
-                }
-            };
-            tokio::select! {
-                biased;
-                _ = mode.wait_for(|mode| *mode == Mode::Stop) => return,
-                changed = self.disconnect.changed() => {
-                    until = self.disconnected_until().filter(|_| changed.is_ok());
-                    disconnect.acknowledged(true, until.is_some());
-                }
-                () = reconnect_timer => {
-                    disconnect.reconnected();
-                    return;
-                }
-            }
-        }
     }
 
     fn on_event(&mut self, event: &StreamEvent) -> Option<CallFailure> {
@@ -514,7 +405,7 @@ impl Listener {
                 // An error means that the workload was dropped.
                 _ = stop.wait_for(|mode| *mode >= Mode::Fenced) => return false,
                 // There is no session to drop, so acknowledge the restart and continue the login.
-                Ok(()) = self.restart.changed() => drop(self.restarted()),
+                () = self.faults.restarted() => {}
                 // If the login failed, the next connection is refused and the device retries it.
                 opened = &mut logging_in => {
                     if let (true, Ok(opened)) = (self.needs_resync, opened) {
@@ -535,17 +426,11 @@ impl Listener {
         let clock = self.chat.plan.engine.clock;
         let until = clock.now().plus(wait);
         let mut stop = self.chat.mode.subscribe();
-        loop {
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|mode| *mode == Mode::Stop) => return false,
-                Ok(()) = self.restart.changed() => {
-                    if self.restarted().is_some() {
-                        return true;
-                    }
-                }
-                () = clock.sleep_until(until) => return false,
-            }
+        tokio::select! {
+            biased;
+            _ = stop.wait_for(|mode| *mode == Mode::Stop) => false,
+            () = self.faults.restarted() => true,
+            () = clock.sleep_until(until) => false,
         }
     }
 
@@ -569,11 +454,14 @@ impl Listener {
     }
 }
 
-/// Waits for a change and leaves it marked as unseen.
-async fn changed<T>(receiver: &mut watch::Receiver<T>) -> Result<(), watch::error::RecvError> {
-    receiver.changed().await?;
-    receiver.mark_changed();
-    Ok(())
+/// Runs `wait` until it ends or the listeners must stop.
+async fn unless_stopped(chat: &ChatState, wait: impl Future<Output = ()>) {
+    let mut mode = chat.mode.subscribe();
+    tokio::select! {
+        biased;
+        () = wait => {}
+        _ = mode.wait_for(|mode| *mode == Mode::Stop) => {}
+    }
 }
 
 /// Waits for the acknowledgement in flight, or forever if there is none.

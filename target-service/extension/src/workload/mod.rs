@@ -22,7 +22,6 @@ mod affinity;
 pub mod class;
 pub mod client;
 mod contacts;
-mod deliveries;
 pub mod device;
 mod finish;
 mod generator;
@@ -55,18 +54,17 @@ use std::{
 
 use firedrill_core::{
     base::{RngStreams, RunClock, lock},
-    history::{Class, Outcome, Recorder},
+    history::{Class, Recorder},
 };
 use firedrill_workload::{
     LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError, WorkloadStats,
     dispatcher::{Dispatcher, Executor},
     engine::Engine,
+    messaging::DeliveryTracker,
 };
 use tokio::sync::{Notify, watch};
 
-use self::{
-    client::ChatClient, deliveries::DeliveryTracker, population::Population, spillover_routes::SpilloverRoutes,
-};
+use self::{client::ChatClient, population::Population, spillover_routes::SpilloverRoutes};
 
 pub(crate) use loads::spillover_of;
 pub use loads::{ContactsEntry, GroupEntry, SharedUsersEntry, SignUpEntry, SpilloverEntry};
@@ -301,18 +299,11 @@ impl Workload for ChatWorkload {
 
     fn progress(&self) -> Progress {
         let engine = &self.plan.engine;
-        let now = engine.clock.now();
         let Some(chat) = &self.chat else {
             return engine.stats().progress();
         };
-        let mut deliveries = lock(&chat.deliveries);
-        let (overdue, pending) = (deliveries.overdue(now), deliveries.pending());
-        drop(deliveries);
-        for (intended, devices) in overdue {
-            for _ in 0..devices {
-                engine.count_delivery(Outcome::Failed, intended, now);
-            }
-        }
+        lock(&chat.deliveries).count_overdue(engine);
+        let pending = lock(&chat.deliveries).pending();
         Progress {
             pending,
             sessions_connected: chat.connected.load(Ordering::Relaxed),

@@ -226,6 +226,7 @@ fn load() -> LoadSpec {
         class: Class::Send,
         users: 20,
         devices: 2,
+        topics: 0,
         size_bytes: 64,
         schedule: ScheduleSpec::Constant { per_s: 100.0 },
         retry: RetrySpec::default(),

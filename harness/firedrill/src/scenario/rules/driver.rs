@@ -1,5 +1,7 @@
 //! Validates the `driver` and `guarantee` keys of a system.
 
+use firedrill_core::base::expr::{Expr, Op};
+
 use super::loads::classes;
 use crate::scenario::{CommandEntry, Findings, GuaranteeEntry, Scenario, SystemEntry};
 
@@ -18,15 +20,17 @@ pub(super) fn driver(own: &CommandEntry, path: &str, findings: &mut Findings<'_>
         findings.check(own.driver.is_some(), &path, || {
             "`guarantee` needs a `driver`; built-in clients are always checked for duplicates and order".to_owned()
         });
-        let has = |entry| entries.contains(&entry);
-        let is_clear = has(GuaranteeEntry::AtLeastOnce) != has(GuaranteeEntry::ExactlyOnce);
-        findings.check(is_clear, &path, || {
-            "list either `at_least_once` or `exactly_once`, and optionally `ordered`".to_owned()
+        let is_order = |it: &&GuaranteeEntry| matches!(it, GuaranteeEntry::Ordered | GuaranteeEntry::SenderOrdered);
+        let orders = entries.iter().filter(is_order).count();
+        findings.check(orders <= 1 && entries.len() == orders + 1, &path, || {
+            "list one of `exactly_once`, `at_least_once`, `at_most_once` and `best_effort`, and optionally `ordered` or \
+             `sender_ordered`"
+                .to_owned()
         });
     }
 }
 
-/// Checks that a `guarantee` of the system called `name` has puts to apply to.
+/// Checks that a `guarantee` of the system called `name` has writes to apply to, and a budget for any loss that it allows.
 pub(super) fn guarantee_applies(
     scenario: &Scenario,
     name: &str,
@@ -37,11 +41,24 @@ pub(super) fn guarantee_applies(
     let Some(entries) = system.command().and_then(|own| own.guarantee.as_ref()) else {
         return;
     };
+    let classes = classes(scenario, name, system);
+    // Only `put.lost` covers the final read.
+    let class = if classes.contains("put") { "put" } else { "deliver" };
+    let is_budget = |it: &Expr| {
+        let is_limit = it.metric.name == "lost" && matches!(it.op, Op::Less | Op::LessOrEqual);
+        is_limit && (it.class == class || classes.is_empty()) && it.system().is_none_or(|wanted| wanted == name)
+    };
+    let is_limited = !GuaranteeEntry::resolve(Some(entries)).allows_loss || scenario.expect.slo.iter().any(is_budget);
+    findings.check(is_limited, &format!("{path}.guarantee"), || {
+        format!(
+            "this guarantee allows loss, so it needs a budget; add one such as `{class}.lost < 100` to `expect.slo`"
+        )
+    });
     // A cluster or a preset may leave the load to others.
-    let applies = scenario.load.is_empty() || classes(scenario, name, system).contains("put");
+    let applies = scenario.load.is_empty() || classes.contains("put") || classes.contains("send");
     findings.check(applies || !system.has_driver(), &format!("{path}.guarantee"), || {
         format!(
-            "`guarantee: {}` has no effect without a `put` load on this system; add one, or remove the key \
+            "`guarantee: {}` has no effect without a `put` or `send` load on this system; add one, or remove the key \
              (`guarantee: null` removes a preset's)",
             serde_json::json!(entries)
         )

@@ -43,6 +43,14 @@ pub(super) fn loads(scenario: &Scenario, own_client: bool, findings: &mut Findin
         let system = system.filter(|_| !own_client || (load.put.is_none() && load.request.is_none()));
         one_load(load, system, &path, findings);
         same_request(scenario, i, &path, findings);
+        let differs = |it: &LoadEntry| {
+            system_of(scenario, it) == system_of(scenario, load) && it.send.is_some() != load.send.is_some()
+        };
+        findings.check(
+            !system.is_some_and(SystemEntry::has_driver) || !scenario.load[..i].iter().any(differs),
+            &path,
+            || "a driver takes either `send` loads or others, not both; use two scenarios".to_owned(),
+        );
         one_probe(scenario, i, &path, findings);
     }
     operation_settings(scenario, findings);
@@ -72,6 +80,15 @@ fn operation_settings(scenario: &Scenario, findings: &mut Findings<'_>) {
             context.check_range("users", send.users, 2, SendEntry::USERS_MAX, findings);
             context.check_range("devices", send.devices, 1, SendEntry::DEVICES_MAX, findings);
             context.check_size(send.size, findings);
+            if let Some(topics) = send.topics {
+                context.check_range("topics", topics, 1, send.users.max(1), findings);
+                let has_topics = scenario
+                    .system_named(load.system)
+                    .is_none_or(|(_, it)| has_consumer(it));
+                findings.check(has_topics, &format!("load[{}].send.topics", load.index), || {
+                    "only a system with a `driver` has topics; remove the key".to_owned()
+                });
+            }
         } else if let (Class::Put, Some(put)) = (load.class, &entry.put) {
             context.check_range("keys", put.keys, 1, KEYS_MAX, findings);
             context.check_size(put.size, findings);
@@ -122,7 +139,8 @@ fn one_probe(scenario: &Scenario, index: usize, path: &str, findings: &mut Findi
 fn supported_operations(system: &SystemEntry) -> Vec<&'static str> {
     let classes: &[Class] = match system.kind.info() {
         Some(info) => info.loads,
-        None if system.kind == SystemKind::Scripted || system.has_driver() => &[Class::Put, Class::Request],
+        None if system.has_driver() => &[Class::Send, Class::Put, Class::Request],
+        None if system.kind == SystemKind::Scripted => &[Class::Put, Class::Request],
         None if system.client().is_some_and(ClientKind::stores_items) => &[Class::Put],
         None => &[Class::Request],
     };
@@ -284,6 +302,10 @@ fn retry(retry: &RetryEntry, path: &str, findings: &mut Findings<'_>) {
     }
 }
 
+fn has_consumer(system: &SystemEntry) -> bool {
+    system.has_driver() || system.registered_settings().is_some_and(|it| it.has_consumer())
+}
+
 /// Returns the operation classes that the loads generate on the system called `name`.
 pub(super) fn classes(scenario: &Scenario, name: &str, system: &SystemEntry) -> BTreeSet<&'static str> {
     let mut classes = Vec::new();
@@ -292,12 +314,13 @@ pub(super) fn classes(scenario: &Scenario, name: &str, system: &SystemEntry) -> 
         classes.push(class);
         classes.extend(LoadKind::of(class).map_or(&[][..], |kind| kind.other_classes));
     }
-    let has_consumer = system.has_driver() || system.registered_settings().is_some_and(|it| it.has_consumer());
-    if classes.contains(&Class::Put) && has_consumer {
+    if classes.contains(&Class::Put) && has_consumer(system) {
         classes.push(Class::Deliver);
     }
     // The users of a `send` load also perform every operation that follows no schedule, such as logging in.
-    if classes.contains(&Class::Send) {
+    if classes.contains(&Class::Send) && has_consumer(system) {
+        classes.extend([Class::Deliver, Class::LogIn]);
+    } else if classes.contains(&Class::Send) {
         classes.push(Class::Deliver);
         classes.extend(
             Class::all()

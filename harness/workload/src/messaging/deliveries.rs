@@ -1,17 +1,17 @@
 //! Tracks pending deliveries: each acknowledged message is pending for every recipient device until it arrives there.
-//!
-//! This count is independent of the service's own backlog, which is later compared with it.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
-use firedrill_core::base::Nanos;
+use firedrill_core::{base::Nanos, history::Outcome};
+
+use crate::engine::Engine;
 
 /// The messages that are not yet fully delivered.
 #[derive(Debug, Default)]
-pub(crate) struct DeliveryTracker {
+pub struct DeliveryTracker {
     entries: BTreeMap<u64, Entry>,
     /// Number of (message, device) pairs that are acknowledged but undelivered.
     pending: u64,
@@ -32,7 +32,7 @@ struct Entry {
 
 impl DeliveryTracker {
     /// Registers a message about to be sent to `sessions`. It becomes pending only when acknowledged.
-    pub(crate) fn register(&mut self, item: u64, intended: Nanos, sessions: impl IntoIterator<Item = u64>) {
+    pub fn register(&mut self, item: u64, intended: Nanos, sessions: impl IntoIterator<Item = u64>) {
         let entry = Entry {
             intended,
             acknowledged: false,
@@ -44,7 +44,7 @@ impl DeliveryTracker {
     }
 
     /// Registers a message about to be sent to a group. Its recipients are known only once its position is.
-    pub(crate) fn register_for_group(&mut self, item: u64, intended: Nanos) {
+    pub fn register_for_group(&mut self, item: u64, intended: Nanos) {
         self.register(item, intended, []);
         if let Some(entry) = self.entries.get_mut(&item) {
             entry.early = Some(BTreeSet::new());
@@ -52,7 +52,7 @@ impl DeliveryTracker {
     }
 
     /// Sets the recipients of a message found in a group's log. It becomes pending for those that have not received it.
-    pub(crate) fn set_recipients(&mut self, item: u64, sessions: impl IntoIterator<Item = u64>) {
+    pub fn set_recipients(&mut self, item: u64, sessions: impl IntoIterator<Item = u64>) {
         let Some(entry) = self.entries.get_mut(&item) else {
             return;
         };
@@ -69,7 +69,7 @@ impl DeliveryTracker {
     }
 
     /// Marks a message as acknowledged. It becomes overdue after `timeout`.
-    pub(crate) fn acknowledged(&mut self, item: u64, now: Nanos, timeout: Duration) {
+    pub fn acknowledged(&mut self, item: u64, now: Nanos, timeout: Duration) {
         let Some(entry) = self.entries.get_mut(&item) else {
             return;
         };
@@ -87,7 +87,7 @@ impl DeliveryTracker {
 
     /// Records a delivery. Returns the message's scheduled time if this is its first delivery to the device and it is
     /// not overdue.
-    pub(crate) fn delivered(&mut self, item: u64, session: u64) -> Option<Nanos> {
+    pub fn delivered(&mut self, item: u64, session: u64) -> Option<Nanos> {
         let entry = self.entries.get_mut(&item)?;
         if let Some(early) = &mut entry.early {
             return early.insert(session).then_some(entry.intended);
@@ -105,8 +105,22 @@ impl DeliveryTracker {
         intended
     }
 
+    /// Counts the deliveries that have become overdue as failures in the live statistics.
+    pub fn count_overdue(&mut self, engine: &Engine) {
+        let now = engine.clock.now();
+        for (intended, devices) in self.overdue(now) {
+            (0..devices).for_each(|_| engine.count_delivery(Outcome::Failed, intended, now));
+        }
+    }
+
+    /// Returns the sessions with pending deliveries.
+    pub(super) fn waiting_sessions(&self) -> BTreeSet<u64> {
+        let pending = self.entries.values().filter(|entry| entry.acknowledged);
+        pending.flat_map(|entry| &entry.waiting).copied().collect()
+    }
+
     /// Returns the scheduled time and number of waiting devices of each newly overdue message.
-    pub(crate) fn overdue(&mut self, now: Nanos) -> Vec<(Nanos, usize)> {
+    fn overdue(&mut self, now: Nanos) -> Vec<(Nanos, usize)> {
         let mut found = Vec::new();
         while self.due.front().is_some_and(|(at, _)| *at <= now) {
             let Some((_, item)) = self.due.pop_front() else { break };
@@ -120,7 +134,7 @@ impl DeliveryTracker {
 
     /// Returns the number of (message, device) pairs that are acknowledged but undelivered.
     #[must_use]
-    pub(crate) const fn pending(&self) -> u64 {
+    pub const fn pending(&self) -> u64 {
         self.pending
     }
 }

@@ -1,0 +1,556 @@
+//! The messaging workload against a three-node broker in memory, which counts what it loses and can have one bug.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::{Arc, Mutex, OnceLock},
+    time::Duration,
+};
+
+use async_trait::async_trait;
+use firedrill::{
+    backend::{Backend, Capability, NodeSpec},
+    base::{Exit, RunClock, lock},
+    check::Verdict,
+    controller::{Controller, RunOutcome, StartRequest},
+    fault::{
+        BoxError, FaultContext, FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault,
+        SpecError, Toggle, register_fault,
+    },
+    history::Class,
+    recovery::Measurement,
+    register_system,
+    scenario::{Findings, SystemEntry, SystemInfo, SystemSettings, Systems},
+    system::{System, SystemError, WorkloadContext, capability},
+    target::Topology,
+    workload::{
+        Balancer, LoadSpec, Workload,
+        client::{AttemptResult, CallFailure, OpClient, Put},
+        items::ItemConfig,
+        messaging::{ConnectionEvent, EventSink, MessagingWorkload, Session, SessionClient},
+        payload,
+    },
+};
+use rand::{RngExt as _, SeedableRng as _};
+use rand_chacha::ChaCha8Rng;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+const VICTIM: &str = "u7";
+/// How long a login takes, one after the other.
+const LOGIN: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+enum Bug {
+    None,
+    StarvesOne,
+    DropsAcrossNodes,
+    ForgetsOffline,
+    HoldsUntilLogin,
+    RefusesOne,
+    Duplicates,
+    Leaks,
+    Reorders,
+    /// A crashed node returns, but exchanges nothing with the others.
+    ReturnsApart,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+struct Settings {
+    name: String,
+    bug: Bug,
+    /// Whether the bug shows before the first step.
+    from_start: bool,
+    allows_loss: bool,
+}
+
+type Key = (String, u32);
+type Message = (String, Vec<u8>);
+
+#[derive(Default)]
+struct Mailbox {
+    inbox: String,
+    /// The connection and its node.
+    link: Option<(u64, usize)>,
+    is_paused: bool,
+    queue: Vec<Message>,
+    held: Vec<Message>,
+}
+
+#[derive(Default)]
+struct State {
+    mailboxes: BTreeMap<Key, Mailbox>,
+    down: BTreeSet<usize>,
+    has_crashed: bool,
+    /// Deliveries of the load that were dropped.
+    dropped: u64,
+    /// When each login succeeded, in milliseconds.
+    logins: Vec<f64>,
+}
+
+struct Broker {
+    settings: Settings,
+    balancer: Balancer,
+    clock: RunClock,
+    sink: OnceLock<EventSink>,
+    login: tokio::sync::Mutex<()>,
+    state: Mutex<State>,
+}
+
+static BROKERS: Mutex<BTreeMap<String, Arc<Broker>>> = Mutex::new(BTreeMap::new());
+
+impl Broker {
+    fn has(&self, bug: Bug) -> bool {
+        // The steady state has been reached by then.
+        self.settings.bug == bug && (self.settings.from_start || self.clock.now().as_millis_f64() > 8000.0)
+    }
+
+    fn flush(&self, mailbox: &mut Mailbox) {
+        let Some((connection, _)) = mailbox.link.filter(|_| !mailbox.is_paused) else {
+            return;
+        };
+        for (sender, body) in mailbox.queue.drain(..) {
+            // Both ways to name the sender are used.
+            let sender = connection.is_multiple_of(2).then_some(sender.as_str());
+            assert!(self.sink.wait()(
+                connection,
+                ConnectionEvent::Message { body: &body, sender }
+            ));
+        }
+    }
+
+    fn with_connection(&self, connection: u64, change: impl FnOnce(&mut Mailbox)) {
+        let mut state = lock(&self.state);
+        let mut mailboxes = state.mailboxes.values_mut();
+        if let Some(mailbox) = mailboxes.find(|it| it.link.is_some_and(|link| link.0 == connection)) {
+            change(mailbox);
+            self.flush(mailbox);
+        }
+    }
+}
+
+#[async_trait]
+impl SessionClient for Broker {
+    async fn set_up(&self, _: &[Session]) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn listen(&self, sink: EventSink) {
+        self.sink.get_or_init(|| sink);
+    }
+
+    async fn connect(
+        &self,
+        connection: u64,
+        session: &Session,
+        node: Option<usize>,
+        _: Duration,
+    ) -> Result<(), CallFailure> {
+        let _turn = self.login.lock().await;
+        self.clock.sleep(LOGIN).await;
+        let (node, state) = (node.unwrap(), &mut *lock(&self.state));
+        if state.down.contains(&node) || (self.has(Bug::RefusesOne) && session.user == VICTIM) {
+            return Err(CallFailure::refused("refused"));
+        }
+        state.logins.push(self.clock.now().as_millis_f64());
+        let mailbox = state
+            .mailboxes
+            .entry((session.user.clone(), session.device))
+            .or_default();
+        assert_eq!(mailbox.link.replace((connection, node)), None);
+        mailbox.inbox.clone_from(&session.inbox);
+        mailbox.queue.append(&mut mailbox.held);
+        self.flush(mailbox);
+        Ok(())
+    }
+
+    async fn send(&self, connection: u64, put: &Put, _: Duration) -> Result<(), CallFailure> {
+        self.clock.sleep(Duration::from_millis(1)).await;
+        let state = &mut *lock(&self.state);
+        let own = |(key, it): (&Key, &Mailbox)| Some((key.0.clone(), it.link.filter(|link| link.0 == connection)?.1));
+        let (sender, from) = state
+            .mailboxes
+            .iter()
+            .find_map(own)
+            .ok_or(CallFailure::refused("closed"))?;
+        let is_load = payload::decode(&put.body).is_some_and(|id| id < 1 << 63);
+        let is_sampled = is_load && put.item.is_multiple_of(10);
+        let is_apart = state.has_crashed && self.has(Bug::ReturnsApart);
+        for ((user, _), mailbox) in &mut state.mailboxes {
+            if mailbox.inbox != put.log && !(self.has(Bug::Leaks) && is_sampled && user == VICTIM) {
+                continue;
+            }
+            let is_dropped = match mailbox.link {
+                _ if self.has(Bug::StarvesOne) && user == VICTIM => true,
+                Some((_, to)) => to != from && (self.has(Bug::DropsAcrossNodes) || (is_apart && to.min(from) == 0)),
+                None => self.has(Bug::ForgetsOffline),
+            };
+            let message = (sender.clone(), put.body.to_vec());
+            if is_dropped {
+                state.dropped += u64::from(is_load);
+            } else if is_sampled && (self.has(Bug::HoldsUntilLogin) || self.has(Bug::Reorders)) {
+                mailbox.held.push(message);
+            } else {
+                let copies = 1 + usize::from(is_sampled && self.has(Bug::Duplicates));
+                mailbox.queue.extend(vec![message; copies]);
+                let is_overtaken = |it: &mut Message| self.has(Bug::Reorders) && it.0 == sender;
+                mailbox.queue.extend(mailbox.held.extract_if(.., is_overtaken));
+                self.flush(mailbox);
+            }
+        }
+        Ok(())
+    }
+
+    async fn disconnect(&self, connection: u64) {
+        self.with_connection(connection, |it| it.link = None);
+    }
+
+    async fn set_paused(&self, connection: u64, is_paused: bool) {
+        self.with_connection(connection, |it| it.is_paused = is_paused);
+    }
+
+    fn allows_loss(&self) -> bool {
+        self.settings.allows_loss
+    }
+}
+
+struct Client(Arc<Broker>);
+
+#[async_trait]
+impl OpClient for Client {
+    fn balancer(&self) -> Option<&Balancer> {
+        Some(&self.0.balancer)
+    }
+
+    fn sessions(&self) -> Option<Arc<dyn SessionClient>> {
+        Some(Arc::clone(&self.0) as _)
+    }
+
+    async fn fence(&self, _: Duration) -> AttemptResult<()> {
+        AttemptResult::ok((), None)
+    }
+}
+
+impl SystemSettings for Settings {
+    fn validate(&self, _: &SystemEntry, _: &Systems<'_>, _: &str, _: &mut Findings<'_>) {}
+
+    fn plan(&self, _: &str, _: &SystemEntry, _: &Systems<'_>) -> serde_json::Result<Value> {
+        let mut plan = serde_json::to_value(self)?;
+        let guarantee = json!({ "allows_loss": self.allows_loss, "allows_duplicates": false, "order": "total" });
+        plan["driver"] = json!({ "guarantee": guarantee });
+        Ok(plan)
+    }
+
+    fn has_consumer(&self) -> bool {
+        true
+    }
+}
+
+register_system!(
+    Settings,
+    SystemInfo {
+        name: "known_sessions",
+        description: "a broker in memory",
+        loads: &[Class::Send],
+        build: |spec, _, _| Ok(Box::new(InMemory(
+            spec.kind.settings().expect("the plan has them"),
+            Topology::default()
+        ))),
+        describe: |_| String::new(),
+        node_main: None,
+    }
+);
+
+struct InMemory(Settings, Topology);
+
+#[async_trait]
+impl System for InMemory {
+    fn name(&self) -> &str {
+        "main"
+    }
+
+    fn kind(&self) -> &'static str {
+        "known_sessions"
+    }
+
+    fn topology(&self) -> &Topology {
+        &self.1
+    }
+
+    async fn layout(&mut self, _: &dyn Backend, _: &Path) -> Result<(), SystemError> {
+        Ok(())
+    }
+
+    fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
+        Err(SystemError::Invalid(format!("{node} is not a process")))
+    }
+
+    fn extra_capabilities(&self) -> Vec<Capability> {
+        vec![capability::SESSIONS]
+    }
+
+    fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
+        let broker = Arc::new(Broker {
+            settings: self.0.clone(),
+            balancer: Balancer::new(["n1", "n2", "n3"].map(str::to_owned)),
+            clock: context.clock,
+            sink: OnceLock::new(),
+            login: tokio::sync::Mutex::default(),
+            state: Mutex::default(),
+        });
+        lock(&BROKERS).insert(self.0.name.clone(), Arc::clone(&broker));
+        Ok(Box::new(MessagingWorkload::new(ItemConfig {
+            system: self.name().to_owned(),
+            number: context.number,
+            loads: loads.to_vec(),
+            client: Arc::new(Client(broker)),
+            labels: BTreeMap::new(),
+            recorder: context.recorder,
+            clock: context.clock,
+            streams: context.streams,
+        })?))
+    }
+}
+
+/// Closes the connections of the node with this index, which refuses new ones until the heal.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+struct Crash(usize);
+
+register_fault!(Crash);
+
+impl FaultKind for Crash {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "crash",
+        group: FaultGroup::Dependency,
+        summary: "stops a node of the broker",
+        evidence: "the broker's state",
+        example: "crash: 0",
+        needs: &[],
+        heals: true,
+    };
+
+    fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        Ok(ResolvedFault::new(
+            self.clone(),
+            Footprint::of(vec!["broker".to_owned()]),
+        ))
+    }
+}
+
+fn broker_of(context: &FaultContext) -> Arc<Broker> {
+    let InMemory(settings, _) = context.system().downcast_ref().unwrap();
+    Arc::clone(&lock(&BROKERS)[&settings.name])
+}
+
+#[async_trait]
+impl Toggle for Crash {
+    async fn set(&self, context: &FaultContext, active: bool) -> Result<String, BoxError> {
+        let broker = broker_of(context);
+        let mut state = lock(&broker.state);
+        (state.down, state.has_crashed) = (BTreeSet::from_iter(active.then_some(self.0)), true);
+        for mailbox in state.mailboxes.values_mut() {
+            if let Some((connection, _)) = mailbox.link.take_if(|link| active && link.1 == self.0) {
+                broker.sink.wait()(connection, ConnectionEvent::Closed("reset"));
+            }
+        }
+        Ok(String::new())
+    }
+
+    async fn verify(&self, context: &FaultContext, active: bool) -> Result<String, BoxError> {
+        let is_down = lock(&broker_of(context).state).down.contains(&self.0);
+        (is_down == active)
+            .then(String::new)
+            .ok_or("the node's state did not change".into())
+    }
+}
+
+struct Case {
+    bug: Bug,
+    from_start: bool,
+    /// The guarantee allows loss if there is a budget for it.
+    lost_max: Option<u64>,
+    send: String,
+    step: String,
+}
+
+impl Case {
+    fn new(bug: Bug, send: &str, step: &str) -> Self {
+        Self {
+            bug,
+            from_start: false,
+            lost_max: None,
+            send: send.to_owned(),
+            step: step.to_owned(),
+        }
+    }
+
+    async fn run(&self, seed: u64) -> (RunOutcome, Arc<Broker>) {
+        let Self {
+            bug,
+            from_start,
+            send,
+            step,
+            ..
+        } = self;
+        let dir = tempfile::tempdir().unwrap();
+        let (name, allows_loss) = (dir.path().display().to_string(), self.lost_max.is_some());
+        let lost_max = self.lost_max.unwrap_or(0);
+        let yaml = format!(
+            "version: 2\nname: sessions\ndescription: Sessions.\nseed: {seed}\n\
+             system: {{ kind: known_sessions, name: '{name}', bug: {bug:?}, from_start: {from_start}, allows_loss: {allows_loss} }}\n\
+             load: [{{ send: {{ {send} }}, rate: 100/s, probe: 20/s }}]\n\
+             steady_state: {{ for: 2s, timeout: 6s, require: ['send.success >= 99%', 'deliver.success >= 99%'] }}\n\
+             steps: [{{ at: 7s, {step} }}]\nsettle: {{ stable_for: 2s, timeout: 15s }}\ndrain_timeout: 10s\n\
+             expect: {{ slo: ['deliver.lost <= {lost_max}'] }}\n"
+        );
+        let controller = Controller::new();
+        let started = controller.start(StartRequest {
+            yaml,
+            backend: "memory".to_owned(),
+            dir: Some(dir.path().join("run")),
+            ..StartRequest::default()
+        });
+        let id = started.unwrap_or_else(|error| panic!("{error}")).id;
+        let outcome = controller.feed(&id).unwrap().outcome().await;
+        (outcome, lock(&BROKERS).remove(&name).unwrap())
+    }
+}
+
+const DIRECT: &str = "users: 50";
+const TOPIC: &str = "users: 50, topics: 1";
+const CRASH: &str = "crash: 0, heal_after: 2s";
+const DISCONNECT: &str = "disconnect: { share: 0.5 }, heal_after: 2s";
+const PAUSE: &str = "pause_clients: { share: 0.5 }, heal_after: 2s";
+const RESTART: &str = "restart_clients: { share: 1 }";
+
+fn lost(outcome: &RunOutcome) -> Measurement {
+    outcome.results.as_ref().unwrap().budgets[0].actual
+}
+
+#[tokio::test]
+async fn correct_broker_passes_every_client_fault() {
+    for send in [DIRECT, "users: 20, devices: 3", "users: 12, devices: 2, topics: 3"] {
+        for step in [CRASH, DISCONNECT, PAUSE, RESTART] {
+            let (outcome, _) = Case::new(Bug::None, send, step).run(1).await;
+            assert_eq!(outcome.exit(), Exit::Pass, "{send}, {step}: {:?}", outcome.reasons);
+            assert_eq!(lost(&outcome).high(), Some(0.0));
+        }
+    }
+}
+
+#[tokio::test]
+async fn each_bug_fails_by_name() {
+    for (bug, send, step, from_start, check, text) in [
+        (Bug::StarvesOne, TOPIC, PAUSE, false, "liveness", "of user 7"),
+        (Bug::StarvesOne, TOPIC, PAUSE, true, "liveness", "of user 7"),
+        (
+            Bug::DropsAcrossNodes,
+            DIRECT,
+            PAUSE,
+            false,
+            "lost-acked",
+            "logged in again",
+        ),
+        (
+            Bug::DropsAcrossNodes,
+            TOPIC,
+            PAUSE,
+            true,
+            "lost-acked",
+            "logged in again",
+        ),
+        (
+            Bug::ForgetsOffline,
+            DIRECT,
+            DISCONNECT,
+            true,
+            "lost-acked",
+            "logged in again",
+        ),
+        (Bug::HoldsUntilLogin, DIRECT, PAUSE, false, "liveness", "still pending"),
+        (Bug::RefusesOne, DIRECT, RESTART, false, "liveness", "of user 7"),
+        (Bug::Duplicates, DIRECT, PAUSE, false, "duplicate-delivered", "again"),
+        (
+            Bug::Leaks,
+            DIRECT,
+            PAUSE,
+            false,
+            "misattributed",
+            "in inbox:u7 instead of",
+        ),
+        (Bug::Reorders, DIRECT, PAUSE, false, "sender-reorder", "sent first"),
+        (Bug::ReturnsApart, DIRECT, CRASH, true, "node-recovery", "n1 served"),
+    ] {
+        let case = Case {
+            from_start,
+            ..Case::new(bug, send, step)
+        };
+        let (outcome, _) = case.run(1).await;
+        let mut findings = outcome.results.as_ref().unwrap().findings.iter();
+        let finding = findings.find(|it| it.name == check).unwrap();
+        let is_named = finding.counterexample.as_ref().is_some_and(|it| it.contains(text));
+        assert!(
+            finding.verdict == Verdict::Fail && is_named,
+            "{bug:?}: {finding:?}, {:?}",
+            outcome.reasons
+        );
+        assert_eq!(outcome.exit(), Exit::Violation, "{bug:?}");
+    }
+}
+
+#[tokio::test]
+async fn allowed_loss_does_not_excuse_a_user_who_gets_nothing() {
+    for (bug, send) in [(Bug::StarvesOne, TOPIC), (Bug::DropsAcrossNodes, DIRECT)] {
+        let case = Case {
+            lost_max: Some(1_000_000),
+            ..Case::new(bug, send, PAUSE)
+        };
+        let (outcome, _) = case.run(1).await;
+        let is_named = outcome.reasons.iter().any(|it| it.contains("liveness is violated"));
+        assert!(is_named, "{bug:?}: {:?}", outcome.reasons);
+    }
+}
+
+/// The number lost is the broker's own count, its budget decides the verdict, and `sessions_back` ends at a login.
+#[tokio::test]
+async fn generated_losses_and_login_storms_match_the_broker() {
+    let mut exits = BTreeSet::new();
+    for seed in 0..20 {
+        let mut rng = ChaCha8Rng::seed_from_u64(seed);
+        let (users, devices) = (rng.random_range(10..40), rng.random_range(1..3));
+        let topics = ["", ", topics: 5"][rng.random_range(0..2)];
+        let (share, lasts_ms) = (rng.random_range(0.3..0.8), rng.random_range(500..4000));
+        let send = format!("users: {users}, devices: {devices}{topics}");
+        let step = format!("disconnect: {{ share: {share:.2} }}, heal_after: {lasts_ms}ms");
+        let case = Case {
+            from_start: true,
+            lost_max: Some(300),
+            ..Case::new(Bug::ForgetsOffline, &send, &step)
+        };
+        let (outcome, broker) = case.run(seed).await;
+        let state = lock(&broker.state);
+        let what = format!("seed {seed}, {send}, {step}: {:?}", outcome.reasons);
+        let truth = Some(state.dropped as f64);
+        assert_eq!((lost(&outcome).low(), lost(&outcome).high()), (truth, truth), "{what}");
+        assert_eq!(
+            outcome.exit(),
+            if state.dropped > 300 { Exit::Budget } else { Exit::Pass },
+            "{what}"
+        );
+        exits.insert(outcome.exit().code());
+
+        // The first logins and the monitors' come first. The storm's follow each other without a pause.
+        let later = &state.logins[users * devices + 3..];
+        let storm = later.chunk_by(|a, b| b - a < 100.0).next().unwrap();
+        let truth = (storm.len() as u32 * LOGIN).as_secs_f64() * 1e3;
+        let mut rows = outcome.results.as_ref().unwrap().rows.iter();
+        let row = rows.find(|it| it.class == "deliver" && it.fault != "run").unwrap();
+        let back = row.metric("sessions_back").unwrap().value().unwrap();
+        assert!(
+            (back - truth).abs() <= 0.1 * truth + 2.0,
+            "{what}: {back} ms, not {truth}"
+        );
+    }
+    assert_eq!(exits.len(), 2, "the budget must decide both ways");
+}

@@ -1,0 +1,149 @@
+//! Presents a driver to the workload as a [`SessionClient`].
+
+use std::{sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use firedrill_proto::firedrill::v1::{
+    self as proto, ListenRequest, PerformRequest, SetUpRequest, connection_event::Event, perform_request::Kind,
+    perform_response::Outcome,
+};
+use firedrill_workload::{
+    client::{CallFailure, Put},
+    messaging::{ConnectionEvent, EventSink, Session, SessionClient},
+};
+
+use super::{ClientSettings, Driver, call_failed, shorten};
+
+/// The timeout of operations that do not involve the system.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct Sessions {
+    pub(super) driver: Arc<Driver>,
+    pub(super) settings: ClientSettings,
+}
+
+impl Sessions {
+    async fn perform(
+        &self,
+        kind: Kind,
+        connection: u64,
+        timeout: Duration,
+        rest: PerformRequest,
+    ) -> Result<(), CallFailure> {
+        let request = PerformRequest {
+            kind: kind.into(),
+            connection,
+            timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
+            ..rest
+        };
+        match self.driver.state.operations.perform(request).await {
+            Some(response) if response.outcome() == Outcome::Ok => Ok(()),
+            Some(response) if response.outcome() == Outcome::Failed => {
+                Err(CallFailure::refused(shorten(&response.error)))
+            }
+            Some(response) => Err(CallFailure::unknown(shorten(&response.error))),
+            None => Err(super::client::driver_failed()),
+        }
+    }
+
+    /// Performs an operation that the driver must always answer with OK.
+    async fn command(&self, kind: Kind, connection: u64) {
+        if let Err(failure) = self
+            .perform(kind, connection, LOCAL_TIMEOUT, PerformRequest::default())
+            .await
+        {
+            let what = format!("did not answer {} with OK: {}", kind.as_str_name(), failure.reason);
+            self.driver.state.fail(&what);
+        }
+    }
+}
+
+fn to_proto(session: &Session) -> proto::Session {
+    proto::Session {
+        user: session.user.clone(),
+        device: session.device,
+        inbox: session.inbox.clone(),
+    }
+}
+
+#[async_trait]
+impl SessionClient for Sessions {
+    async fn set_up(&self, sessions: &[Session]) -> Result<(), String> {
+        let request = SetUpRequest {
+            sessions: sessions.iter().map(to_proto).collect(),
+            ..SetUpRequest::default()
+        };
+        self.driver.set_up(request, self.settings.set_up_timeout).await
+    }
+
+    fn listen(&self, sink: EventSink) {
+        let (state, mut rpc) = (Arc::clone(&self.driver.state), self.driver.rpc.clone());
+        let listen = async move {
+            let mut events = rpc.listen(ListenRequest {}).await?.into_inner();
+            while let Some(proto::ConnectionEvent { connection, event }) = events.message().await? {
+                let is_known = match &event {
+                    Some(Event::Message(message)) => {
+                        let (body, sender) = (&message.body, Some(&*message.sender).filter(|it| !it.is_empty()));
+                        sink(connection, ConnectionEvent::Message { body, sender })
+                    }
+                    Some(Event::Closed(reason)) => sink(connection, ConnectionEvent::Closed(&shorten(reason))),
+                    None => return Ok(format!("sent an empty event for connection {connection}")),
+                };
+                if !is_known {
+                    return Ok(format!(
+                        "sent an event for connection {connection}, which was never opened"
+                    ));
+                }
+            }
+            Ok("ended the Listen stream".to_owned())
+        };
+        self.driver.executor.handle().spawn(async move {
+            let problem = listen.await.unwrap_or_else(|status| call_failed("Listen", &status));
+            state.fail_after_exit(&problem).await;
+        });
+    }
+
+    async fn connect(
+        &self,
+        connection: u64,
+        session: &Session,
+        node: Option<usize>,
+        timeout: Duration,
+    ) -> Result<(), CallFailure> {
+        let node = node.map(|index| &self.driver.nodes[index]);
+        let request = PerformRequest {
+            session: Some(to_proto(session)),
+            node: node.map(|it| it.name.clone()).unwrap_or_default(),
+            address: node.map(|it| it.address.clone()).unwrap_or_default(),
+            ..PerformRequest::default()
+        };
+        self.perform(Kind::Connect, connection, timeout, request).await
+    }
+
+    async fn send(&self, connection: u64, message: &Put, timeout: Duration) -> Result<(), CallFailure> {
+        let request = PerformRequest {
+            log: message.log.clone(),
+            item: message.item,
+            body: message.body.to_vec(),
+            ..PerformRequest::default()
+        };
+        self.perform(Kind::Send, connection, timeout, request).await
+    }
+
+    async fn disconnect(&self, connection: u64) {
+        self.command(Kind::Disconnect, connection).await;
+    }
+
+    async fn set_paused(&self, connection: u64, is_paused: bool) {
+        self.command(if is_paused { Kind::Pause } else { Kind::Resume }, connection)
+            .await;
+    }
+
+    fn allows_loss(&self) -> bool {
+        self.settings.guarantee.allows_loss
+    }
+
+    fn start_timeout(&self) -> Duration {
+        self.settings.subscribe_timeout
+    }
+}

@@ -1,0 +1,81 @@
+//! The client interface for systems with users, sessions and deliveries.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+
+use crate::client::{CallFailure, Put, SUBSCRIBE_TIMEOUT};
+
+/// One device of one user. It outlives its connections. Names consist of lower-case ASCII letters and digits.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Session {
+    /// The user's name.
+    pub user: String,
+    /// The device's number, from 1.
+    pub device: u32,
+    /// The address whose messages it gets: the user's name, or a topic that other users share.
+    pub inbox: String,
+}
+
+/// What happens on a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectionEvent<'a> {
+    /// A message arrived.
+    Message {
+        /// Its body.
+        body: &'a [u8],
+        /// The user whom the system names as the sender, if it names one.
+        sender: Option<&'a str>,
+    },
+    /// The connection ended, for this reason.
+    Closed(&'a str),
+}
+
+/// Takes the events of each connection in order. Returns false for a connection that was never asked for.
+pub type EventSink = Box<dyn Fn(u64, ConnectionEvent<'_>) -> bool + Send + Sync>;
+
+/// A client that holds many connections, each under a number that the workload chooses. It never retries or reconnects,
+/// and every call returns within its timeout or a few seconds.
+#[async_trait]
+pub trait SessionClient: Send + Sync {
+    /// Creates the accounts that `sessions` need. Called once, first.
+    ///
+    /// # Errors
+    /// Returns the reason why that failed.
+    async fn set_up(&self, sessions: &[Session]) -> Result<(), String>;
+
+    /// Passes the events of all connections to `sink` from now on. Called once.
+    fn listen(&self, sink: EventSink);
+
+    /// Logs in and subscribes. `node` is an index into the balancer's names, if there is a balancer.
+    ///
+    /// # Errors
+    /// Fails unless a message that is sent from now on will reach the session. The connection is then closed.
+    async fn connect(
+        &self,
+        connection: u64,
+        session: &Session,
+        node: Option<usize>,
+        timeout: Duration,
+    ) -> Result<(), CallFailure>;
+
+    /// Sends a message to the inbox `message.log`.
+    ///
+    /// # Errors
+    /// Fails unless the system acknowledged it.
+    async fn send(&self, connection: u64, message: &Put, timeout: Duration) -> Result<(), CallFailure>;
+
+    /// Closes a connection without logging out.
+    async fn disconnect(&self, connection: u64);
+
+    /// Stops or resumes reading and acknowledging.
+    async fn set_paused(&self, connection: u64, is_paused: bool);
+
+    /// Returns whether the system may lose messages, so that waiting for all of them is pointless.
+    fn allows_loss(&self) -> bool;
+
+    /// Returns how long the first logins may make no progress.
+    fn start_timeout(&self) -> Duration {
+        SUBSCRIBE_TIMEOUT
+    }
+}

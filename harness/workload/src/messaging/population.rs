@@ -1,0 +1,146 @@
+//! The users of `send` loads, their sessions, and who sends to whom.
+
+use std::ops::Range;
+
+use firedrill_core::base::RngStreams;
+use rand::seq::SliceRandom as _;
+
+use super::client::Session;
+use crate::LoadSpec;
+
+/// How many others each user sends direct messages to.
+const PARTNERS: usize = 3;
+
+/// One session. Its index in [`Population::members`] is its slot.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) session: Session,
+    /// The user's number in the history, from 1.
+    pub(super) user: u64,
+    /// An index into [`Population::inboxes`].
+    pub(super) inbox: usize,
+}
+
+/// An address and its subscribers.
+#[derive(Debug, Default)]
+pub(super) struct Inbox {
+    pub(super) address: String,
+    /// Its name in the history.
+    pub(super) log: String,
+    pub(super) users: Vec<u64>,
+    pub(super) subscribers: Vec<usize>,
+    /// One slot of each user who sends to it.
+    pub(super) senders: Vec<usize>,
+}
+
+/// The users of one load.
+#[derive(Debug)]
+struct Circle {
+    /// The first slot of each user, in an order drawn from the seed.
+    ring: Vec<usize>,
+    devices: usize,
+    has_topics: bool,
+}
+
+/// All sessions of a workload.
+#[derive(Debug, Default)]
+pub(super) struct Population {
+    /// The loads' sessions, and then the monitors.
+    pub(super) members: Vec<Member>,
+    pub(super) inboxes: Vec<Inbox>,
+    /// The slots of the sessions that check each node's health.
+    pub(super) monitors: Range<usize>,
+    circles: Vec<Circle>,
+    /// Starts every name.
+    scope: String,
+    users: u64,
+}
+
+impl Population {
+    pub(super) fn new(loads: &[LoadSpec], monitors: usize, streams: &RngStreams) -> Self {
+        let request = loads.iter().find_map(|load| load.request.as_ref());
+        let scope = request.map(|it| it.key_scope.to_ascii_lowercase()).unwrap_or_default();
+        let mut population = Self {
+            scope: scope.chars().filter(char::is_ascii_alphanumeric).collect(),
+            ..Self::default()
+        };
+        let mut topic_number = 0;
+        for (number, load) in loads.iter().enumerate() {
+            let names = (topic_number..topic_number + load.topics).map(|it| format!("t{}", it + 1));
+            let topics: Vec<usize> = names.map(|name| population.add_inbox(&name)).collect();
+            topic_number += load.topics;
+            let topic_of = |user: usize| user.checked_rem(topics.len()).map(|index| topics[index]);
+            let users = (0..load.users as usize).map(|user| population.add_user(topic_of(user), load.devices));
+            let mut ring: Vec<usize> = users.collect();
+            ring.shuffle(&mut streams.stream(&format!("partners {number}")));
+            let (turns, has_topics) = (ring.len() * PARTNERS.min(ring.len().saturating_sub(1)), load.topics > 0);
+            population.circles.push(Circle {
+                ring,
+                devices: load.devices as usize,
+                has_topics,
+            });
+            for turn in 0..turns {
+                let (sender, inbox) = population.conversation(number, turn);
+                population.inboxes[inbox].senders.push(sender);
+            }
+        }
+        let first = population.members.len();
+        for _ in 0..monitors {
+            population.add_user(None, 1);
+        }
+        population.monitors = first..population.members.len();
+        population
+    }
+
+    fn add_inbox(&mut self, name: &str) -> usize {
+        self.inboxes.push(Inbox {
+            address: format!("{}{name}", self.scope),
+            log: format!("inbox:{name}"),
+            ..Inbox::default()
+        });
+        self.inboxes.len() - 1
+    }
+
+    /// Returns the slot of the user's first device.
+    fn add_user(&mut self, topic: Option<usize>, devices: u32) -> usize {
+        self.users += 1;
+        let (name, first) = (format!("u{}", self.users), self.members.len());
+        let inbox = topic.unwrap_or_else(|| self.add_inbox(&name));
+        self.members.extend((1..=devices).map(|device| Member {
+            session: Session {
+                user: format!("{}{name}", self.scope),
+                device,
+                inbox: self.inboxes[inbox].address.clone(),
+            },
+            user: self.users,
+            inbox,
+        }));
+        self.inboxes[inbox].users.push(self.users);
+        self.inboxes[inbox].subscribers.extend(first..self.members.len());
+        first
+    }
+
+    /// Returns the sender's slot and the inbox of a load's message number `turn`. In each round of as many turns as there
+    /// are users, every user sends one message and gets at least one.
+    pub(super) fn conversation(&self, load: usize, turn: usize) -> (usize, usize) {
+        let Circle {
+            ring,
+            devices,
+            has_topics,
+        } = &self.circles[load];
+        let (round, index, partners) = (turn / ring.len(), turn % ring.len(), PARTNERS.min(ring.len() - 1));
+        let distance = if *has_topics { 0 } else { 1 + round % partners };
+        let recipient = ring[(index + distance) % ring.len()];
+        (ring[index] + round / partners % devices, self.members[recipient].inbox)
+    }
+
+    /// Returns the number of the user called `name`.
+    pub(super) fn user_named(&self, name: &str) -> Option<u64> {
+        name.strip_prefix(&self.scope)?.strip_prefix('u')?.parse().ok()
+    }
+}
+
+/// Returns the session number in the history.
+pub(super) const fn session_number(slot: usize) -> u64 {
+    slot as u64 + 1
+}
