@@ -11,6 +11,7 @@ import asyncio
 import collections
 import contextlib
 import json
+import uuid
 
 BUGS = {
     "none": "it works",
@@ -26,7 +27,7 @@ def write(writer, **fields):
 
 class Broker:
     def __init__(self, name, peers, bug):
-        self.name, self.bug, self.accepted = name, bug, 0
+        self.name, self.bug = name, bug
         self.outboxes = {peer: asyncio.Queue() for peer in peers}
         self.inboxes = collections.defaultdict(dict)  # inbox -> id -> message
         self.online = collections.defaultdict(dict)  # inbox -> writer -> login
@@ -68,8 +69,7 @@ class Broker:
                 if request["type"] == "ack":
                     self.publish(type="ack", session=login["session"], id=request["id"])
                 else:
-                    self.accepted += 1
-                    origin = {"id": f"{self.name}-{self.accepted}", "node": self.name, "sender": login["user"]}
+                    origin = {"id": uuid.uuid4().hex, "node": self.name, "sender": login["user"]}
                     self.publish(type="message", to=request["to"], body=request["body"], **origin)
                     write(writer, type="sent", ref=request["ref"])
         finally:

@@ -14,8 +14,9 @@ system:
   driver: [python3, python/examples/toy_driver.py]
   guarantee: [at_least_once]
 load:
-  - { send: { users: 50, topics: 1 }, rate: 10/s }
-steady_state: { for: 1s, timeout: 20s, require: ["send.success >= 99%"] }
+  - { send: { users: 50, topics: 1 }, rate: 20/s }
+steady_state: { for: 1500ms, timeout: 30s, require: ["send.success >= 99%"] }
 steps:
   - { at: 500ms, disconnect: { share: 0.2 }, heal_after: 1s }
-settle: { stable_for: 1s, timeout: 5s }
+settle: { stable_for: 1s, timeout: 4s }
+drain_timeout: 3s
