@@ -82,18 +82,22 @@ expect:
     - deliver.drained < 5s
   checks: all
 portable:
-  description: All servers lose each other and their clients for 30 s. Then all clients reconnect at once, at three times the load.
+  description: All servers lose each other and their clients for 30 s. Then all clients reconnect at once.
   not_carried_over:
     - the withdrawal from DNS and the expiry of cached records; client connections are reset from the start of the cut
     - operator tools that share the failed network; the repair comes at a fixed time
-    - the logins of thousands of devices; the storm is the load's own connections, and 5 s at an assumed three times its rate
-    - the second dip when users restart their apps
   settle: { timeout: 90s }
   timelines:
-    - steps:
-        - { at: 0s, partition: { all_nodes: true, plane: peer }, heal_after: 30s }
-        - { at: 0s, reset: { from: all, to: all, plane: client }, heal_after: 30s }
-        - { at: 30s, load: { factor: 3 }, heal_after: 5s }
+    - needs: ["load[0].send", system.peers]
+      steps:
+        - &backbone { at: 0s, partition: { all_nodes: true, plane: peer }, heal_after: 30s }
+        - &clients { at: 0s, reset: { from: all, to: all, plane: client }, heal_after: 30s }
+        - &restart { at: 50s, restart_clients: { share: 1 } }
+    - { needs: ["load[0].send"], not_carried_over: [the cut between servers; the system has no peers], steps: [*clients, *restart] }
+    - not_carried_over:
+        - the logins of thousands of devices; the storm is the load's own connections, and 5 s at an assumed three times its rate
+        - the second dip when users restart their apps
+      steps: [*backbone, *clients, { at: 30s, load: { factor: 3 }, heal_after: 5s }]
 profiles:
   ramped:
     description: Admits users gradually after the repair, as in the mitigation meta-2021-ramped-return.

@@ -82,6 +82,12 @@ portable:
     - the kill of the migration controller at a cut-over; the leader is replaced instead
   settle: { timeout: 90s }
   timelines:
+    - needs: ["load[0].send", system.operations.remove_member]
+      not_carried_over: [the kill of a copy's source; the system reports no leader to choose it by]
+      steps:
+        - { at: 0s, replace_node: { on: { node: n2 }, expect_outcome: completed, timeout: 2m } }
+        - when: { event: steady, timeout: 60s }
+          replace_node: { on: { node: n1 }, expect_outcome: completed, timeout: 2m }
     - needs: [system.operations.remove_member]
       steps: &replacements
         - at: 0s

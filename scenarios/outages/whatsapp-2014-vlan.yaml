@@ -62,7 +62,7 @@ expect:
 portable:
   description: The network between all servers flaps for a minute while clients stay connected.
   not_carried_over:
-    - the fan-out to 1200 devices and the login limit; the load is the system's own
+    - the fan-out to 1200 devices and the login limit; the load and its users are the system's own
     - the ratio of each cut to the election timeout; a system that takes over 4 s to detect a failure sees only delays
   settle: { timeout: 90s }
   timelines:

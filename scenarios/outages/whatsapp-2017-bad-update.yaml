@@ -99,6 +99,16 @@ portable:
             on_failure: rollback
             expect_outcome: aborted
             timeout: 4m
+    - needs: [system.releases.bad, "load[0].send"]
+      steps: &send
+        - at: 0s
+          upgrade:
+            to: bad
+            batch: 100%
+            gate: { health: { require: ["send.success >= 99%"], for: 1s, timeout: 45s } }
+            on_failure: rollback
+            expect_outcome: aborted
+            timeout: 4m
     - needs: ["load[0].put"]
       not_carried_over: &substitute
         - >-
@@ -107,6 +117,7 @@ portable:
       system: &bad { releases: { bad: { resets_clients: true } } }
       steps: *put
     - { needs: ["load[0].request"], not_carried_over: *substitute, system: *bad, steps: *request }
+    - { needs: ["load[0].send"], not_carried_over: *substitute, system: *bad, steps: *send }
 profiles:
   documented:
     description: >-

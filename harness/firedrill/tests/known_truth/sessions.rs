@@ -424,6 +424,10 @@ const DISCONNECT: &str = "disconnect: { share: 0.5 }, heal_after: 2s";
 const PAUSE: &str = "pause_clients: { share: 0.5 }, heal_after: 2s";
 const RESTART: &str = "restart_clients: { share: 1 }";
 
+fn exit(outcome: &RunOutcome) -> Exit {
+    Exit::from_code(outcome.exit_code.try_into().unwrap()).unwrap()
+}
+
 fn lost(outcome: &RunOutcome) -> Measurement {
     outcome.results.as_ref().unwrap().budgets[0].actual
 }
@@ -433,7 +437,7 @@ async fn correct_broker_passes_every_client_fault() {
     for send in [DIRECT, "users: 20, devices: 3", "users: 12, devices: 2, topics: 3"] {
         for step in [CRASH, DISCONNECT, PAUSE, RESTART] {
             let (outcome, _) = Case::new(Bug::None, send, step).run(1).await;
-            assert_eq!(outcome.exit(), Exit::Pass, "{send}, {step}: {:?}", outcome.reasons);
+            assert_eq!(exit(&outcome), Exit::Pass, "{send}, {step}: {:?}", outcome.reasons);
             assert_eq!(lost(&outcome).high(), Some(0.0));
         }
     }
@@ -495,7 +499,7 @@ async fn each_bug_fails_by_name() {
             "{bug:?}: {finding:?}, {:?}",
             outcome.reasons
         );
-        assert_eq!(outcome.exit(), Exit::Violation, "{bug:?}");
+        assert_eq!(exit(&outcome), Exit::Violation, "{bug:?}");
     }
 }
 
@@ -534,11 +538,11 @@ async fn generated_losses_and_login_storms_match_the_broker() {
         let truth = Some(state.dropped as f64);
         assert_eq!((lost(&outcome).low(), lost(&outcome).high()), (truth, truth), "{what}");
         assert_eq!(
-            outcome.exit(),
+            exit(&outcome),
             if state.dropped > 300 { Exit::Budget } else { Exit::Pass },
             "{what}"
         );
-        exits.insert(outcome.exit().code());
+        exits.insert(outcome.exit_code);
 
         // The first logins and the monitors' come first. The storm's follow each other without a pause.
         let later = &state.logins[users * devices + 3..];
