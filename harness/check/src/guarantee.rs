@@ -22,8 +22,8 @@ pub(crate) fn apply(system: &SystemView, requires: Option<Requirement>, finding:
     let Some(why) = excuse(system, requires) else {
         return finding;
     };
-    // Without cursors, those checks count nothing real.
-    let violated = if requires == Some(Requirement::Cursors) {
+    // Without cursors or a total order, those checks count nothing that a user would notice.
+    let violated = if matches!(requires, Some(Requirement::Cursors | Requirement::Order)) {
         0
     } else {
         finding.violated

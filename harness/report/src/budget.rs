@@ -53,6 +53,9 @@ impl BudgetResult {
     pub fn format_actual(&self) -> String {
         match (self.unit, self.actual.value()) {
             (Unit::Ratio, Some(ratio)) => format!("{:.3} %", ratio * 100.0),
+            (Unit::Count, Some(count)) if self.actual.high() > Some(count) => {
+                format!("{count} to {}", self.actual.high().unwrap_or(count))
+            }
             (Unit::Count, Some(count)) => format!("{count}"),
             _ => self.actual.with_bound(),
         }
@@ -347,7 +350,11 @@ fn lost(history: &History, system: &SystemView, class: Class) -> Measurement {
     };
     match loss.acknowledged {
         0 => Measurement::Unresolved,
-        _ => Measurement::interval(loss.lost as f64, 0.0, loss.unverified as f64),
+        _ => Measurement::Value {
+            value: loss.lost as f64,
+            below: 0.0,
+            above: loss.unverified as f64,
+        },
     }
 }
 

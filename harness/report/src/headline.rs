@@ -275,7 +275,10 @@ pub(crate) fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str
 #[must_use]
 pub fn confirmed_data_loss(analysis: &RunAnalysis) -> Option<DataLoss> {
     let loss = data_loss(analysis).ok()?;
-    (loss.lost > 0 || loss.unverified > 0 || loss_verdict(analysis) == Some(Verdict::Pass)).then_some(loss)
+    (loss.lost > 0
+        || loss.unverified > 0
+        || matches!(loss_verdict(analysis), Some(Verdict::Pass | Verdict::NotExercised)))
+    .then_some(loss)
 }
 
 /// Describes the data loss. The count is 0 only if `lost-acked` passed.
@@ -290,7 +293,8 @@ fn writes_lost(analysis: &RunAnalysis) -> Answer {
         Err(reason) => return Answer::missing(label, "not checked", format!("data loss was not checked: {reason}")),
     };
     let scope = match (lost, unverified, loss_verdict(analysis)) {
-        (0, 0, Some(Verdict::Pass)) | (1.., 0, _) => "exact".to_owned(),
+        // With acknowledged writes, the check is not exercised only if the guarantee allows loss.
+        (0, 0, Some(Verdict::Pass | Verdict::NotExercised)) | (1.., 0, _) => "exact".to_owned(),
         (1.., _, _) => format!("up to {unverified} more could not be verified"),
         (0, _, Some(Verdict::Fail)) => {
             let reason = "`lost-acked` is violated, although no acknowledged write is missing from the final read";

@@ -91,6 +91,11 @@ pub trait Workload: Send + Sync {
     /// Returns the number of (message, device) pairs that are acknowledged but undelivered, by the harness's own count.
     fn pending(&self) -> u64;
 
+    /// Returns whether a run that never reached its steady state still goes through the remaining phases.
+    fn drains_unsteady(&self) -> bool {
+        false
+    }
+
     /// Waits until no deliveries are pending and all devices are up to date. Returns false on timeout.
     async fn drain(&mut self, timeout: Duration) -> bool;
 

@@ -28,6 +28,8 @@ pub(super) async fn sequence(run: &mut Run) -> Result<(), Halt> {
             run.note(HarnessKind::FailedFast, text);
             run.heal_all().await;
         }
+        // The cause may be that some users get nothing, which only the drain can show.
+        Err(Halt::NotSteady) if run.deployments.iter().any(|it| it.workload.drains_unsteady()) => {}
         other => other?,
     }
 

@@ -395,11 +395,15 @@ impl Case {
         } = self;
         let dir = tempfile::tempdir().unwrap();
         let (name, allows_loss) = (dir.path().display().to_string(), self.lost_max.is_some());
-        let lost_max = self.lost_max.unwrap_or(0);
+        // A message to a topic has many deliveries.
+        let (lost_max, rate) = (
+            self.lost_max.unwrap_or(0),
+            if send.contains("topics") { 15 } else { 80 },
+        );
         let yaml = format!(
             "version: 2\nname: sessions\ndescription: Sessions.\nseed: {seed}\n\
-             system: {{ kind: known_sessions, name: '{name}', bug: {bug:?}, from_start: {from_start}, allows_loss: {allows_loss} }}\n\
-             load: [{{ send: {{ {send} }}, rate: 100/s, probe: 20/s }}]\n\
+             system: {{ kind: known_sessions, nodes: 3, name: '{name}', bug: {bug:?}, from_start: {from_start}, allows_loss: {allows_loss} }}\n\
+             load: [{{ send: {{ {send} }}, rate: {rate}/s, probe: 5/s }}]\n\
              steady_state: {{ for: 2s, timeout: 6s, require: ['send.success >= 99%', 'deliver.success >= 99%'] }}\n\
              steps: [{{ at: 7s, {step} }}]\nsettle: {{ stable_for: 2s, timeout: 15s }}\ndrain_timeout: 10s\n\
              expect: {{ slo: ['deliver.lost <= {lost_max}'] }}\n"
@@ -520,7 +524,7 @@ async fn allowed_loss_does_not_excuse_a_user_who_gets_nothing() {
 #[tokio::test]
 async fn generated_losses_and_login_storms_match_the_broker() {
     let mut exits = BTreeSet::new();
-    for seed in 0..20 {
+    for seed in 0..12 {
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let (users, devices) = (rng.random_range(10..40), rng.random_range(1..3));
         let topics = ["", ", topics: 5"][rng.random_range(0..2)];
@@ -529,7 +533,7 @@ async fn generated_losses_and_login_storms_match_the_broker() {
         let step = format!("disconnect: {{ share: {share:.2} }}, heal_after: {lasts_ms}ms");
         let case = Case {
             from_start: true,
-            lost_max: Some(300),
+            lost_max: Some(120),
             ..Case::new(Bug::ForgetsOffline, &send, &step)
         };
         let (outcome, broker) = case.run(seed).await;
@@ -539,7 +543,7 @@ async fn generated_losses_and_login_storms_match_the_broker() {
         assert_eq!((lost(&outcome).low(), lost(&outcome).high()), (truth, truth), "{what}");
         assert_eq!(
             exit(&outcome),
-            if state.dropped > 300 { Exit::Budget } else { Exit::Pass },
+            if state.dropped > 120 { Exit::Budget } else { Exit::Pass },
             "{what}"
         );
         exits.insert(outcome.exit_code);

@@ -23,8 +23,10 @@ use crate::{Route, client::Put, payload};
 pub(super) const FIRST: u64 = 1 << 63;
 /// How long no message must arrive after the markers, because not every system keeps their order.
 const QUIET: Duration = Duration::from_secs(2);
-/// How long each step of [`confirm_losses`] may take.
+/// How long [`confirm_losses`] waits for the logins, and for the quiet.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
+/// It gives up on the remaining markers when none has arrived for this long.
+const MARKER_PATIENCE: Duration = Duration::from_secs(5);
 const IN_FLIGHT_MAX: usize = 256;
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -79,12 +81,13 @@ impl Path {
     }
 }
 
-/// Tests the paths until all have worked or `deadline` has passed. Returns the recipients that were not reached.
-async fn test_all(shared: &Arc<Shared>, mut paths: Vec<Path>, deadline: Nanos) -> BTreeSet<usize> {
+/// Tests the paths until all have worked, or none has for `patience`. Returns the recipients that were not reached.
+async fn test_all(shared: &Arc<Shared>, mut paths: Vec<Path>, patience: Duration) -> BTreeSet<usize> {
     let (clock, mut tests) = (shared.engine.clock, JoinSet::new());
+    let mut progress = clock.now();
     loop {
         while tests.len() < IN_FLIGHT_MAX
-            && clock.now() < deadline
+            && clock.now().since(progress) < patience
             && let Some(mut path) = paths.pop()
         {
             let shared = Arc::clone(shared);
@@ -96,7 +99,7 @@ async fn test_all(shared: &Arc<Shared>, mut paths: Vec<Path>, deadline: Nanos) -
             });
         }
         match tests.join_next().await {
-            Some(Ok(path)) if path.recipients.is_empty() => {}
+            Some(Ok(path)) if path.recipients.is_empty() => progress = clock.now(),
             Some(Ok(path)) => paths.insert(0, path),
             Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
             None => return paths.into_iter().flat_map(|path| path.recipients).collect(),
@@ -143,7 +146,7 @@ pub(super) async fn flush(shared: Arc<Shared>) {
             recipients: recipients.clone(),
         }));
     }
-    test_all(&shared, paths, Nanos(u64::MAX)).await;
+    test_all(&shared, paths, Duration::MAX).await;
     wait_for_quiet(&shared, Nanos(u64::MAX)).await;
 }
 
@@ -172,12 +175,7 @@ pub(super) async fn confirm_losses(shared: Arc<Shared>) {
             recipients,
         })
     };
-    let unreached = test_all(
-        &shared,
-        groups.filter_map(path).collect(),
-        clock.now().plus(CONFIRM_TIMEOUT),
-    )
-    .await;
+    let unreached = test_all(&shared, groups.filter_map(path).collect(), MARKER_PATIENCE).await;
     if wait_for_quiet(&shared, clock.now().plus(CONFIRM_TIMEOUT)).await {
         for slot in back.difference(&unreached) {
             engine.recorder.record(Event::custom(ConsumerDrained {

@@ -276,6 +276,10 @@ impl Workload for MessagingWorkload {
         self.shared.pending()
     }
 
+    fn drains_unsteady(&self) -> bool {
+        true
+    }
+
     /// Waits until all sessions are connected and have every message. If the system may lose messages, it is enough that
     /// new ones arrive.
     async fn drain(&mut self, timeout: Duration) -> bool {

@@ -138,7 +138,7 @@ pub(super) fn reports(system: &SystemEntry, metric: &str) -> bool {
     match (system.registered_settings(), metric) {
         (Some(settings), _) => settings.reports(metric),
         (None, "all_clear") => false,
-        (None, "sessions_back") => system.kind == SystemKind::Scripted,
+        (None, "sessions_back") => system.kind == SystemKind::Scripted || system.has_driver(),
         (None, _) if system.has_driver() => true,
         (None, _) => system.kind == SystemKind::Scripted || system.client().is_some_and(ClientKind::reports_leader),
     }
