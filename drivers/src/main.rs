@@ -1,12 +1,14 @@
 //! `firedrill-driver`: drivers for NATS JetStream, RabbitMQ and PostgreSQL.
 //!
-//! `serve` implements `firedrill.v1.Driver` for any [`system::System`], and each system is one module.
+//! `serve` implements `firedrill.v1.Driver` for any [`system::System`], and `sessions` for any
+//! [`sessions::Messaging`]. Each system is one module.
 
 mod connections;
 mod nats;
 mod postgres;
 mod rabbitmq;
 mod serve;
+mod sessions;
 mod system;
 
 use std::process::ExitCode;

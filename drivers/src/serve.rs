@@ -31,7 +31,7 @@ use tonic::{
 use crate::system::{Failure, OWN_LOG, Sink, System};
 
 /// Answers and messages that may wait for firedrill to read them.
-const BUFFER: usize = 4096;
+pub const BUFFER: usize = 4096;
 /// The longest that one call may take. firedrill repeats SetUp and Drain.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,15 +40,20 @@ const FAILOVER_PAUSE: Duration = Duration::from_millis(50);
 
 /// Prints the address, and serves until standard input ends.
 pub async fn run<S: System>() -> Result<()> {
+    let service = Service::<S> {
+        configured: OnceLock::new(),
+        consumed: Arc::default(),
+        set_ups: AtomicUsize::new(0),
+    };
+    listen(service).await
+}
+
+pub async fn listen(driver: impl Driver) -> Result<()> {
     let incoming = TcpIncoming::bind(([127, 0, 0, 1], 0).into()).context("cannot listen on 127.0.0.1")?;
     println!("{}", incoming.local_addr()?);
     let (ended, input_ended) = oneshot::channel();
     std::thread::spawn(move || ended.send(io::copy(&mut io::stdin(), &mut io::sink())));
-    let service = DriverServer::new(Service::<S> {
-        configured: OnceLock::new(),
-        consumed: Arc::default(),
-        set_ups: AtomicUsize::new(0),
-    });
+    let service = DriverServer::new(driver);
     let server = Server::builder().add_service(service.max_decoding_message_size(usize::MAX));
     tokio::select! {
         served = server.serve_with_incoming(incoming.with_nodelay(Some(true))) => Ok(served?),
@@ -75,6 +80,7 @@ impl<S: System> Driver for Service<S> {
     type PerformStream = ReceiverStream<Result<PerformResponse, Status>>;
     type ConsumeStream = ReceiverStream<Result<ConsumedMessage, Status>>;
     type ReadLogStream = BoxStream<StoredItem>;
+    type ListenStream = BoxStream<ConnectionEvent>;
 
     async fn configure(&self, request: Request<ConfigureRequest>) -> Result<Response<DriverFeatures>, Status> {
         let nodes = request.into_inner().nodes;
@@ -126,6 +132,10 @@ impl<S: System> Driver for Service<S> {
         Ok(Response::new(messages.into()))
     }
 
+    async fn listen(&self, _: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
+        Err(missing_feature())
+    }
+
     async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {
         require(S::features().consumes)?;
         within(CALL_TIMEOUT, self.configured()?.0.drain()).await?;
@@ -152,12 +162,20 @@ impl<S: System> Driver for Service<S> {
 }
 
 fn require(feature: bool) -> Result<(), Status> {
-    let missing = || Status::unimplemented("this driver does not have that feature");
-    feature.then_some(()).ok_or_else(missing)
+    feature.then_some(()).ok_or_else(missing_feature)
+}
+
+pub fn missing_feature() -> Status {
+    Status::unimplemented("this driver does not have that feature")
+}
+
+pub fn deadline(request: &PerformRequest) -> Instant {
+    // Timers round up to a millisecond, and the answer needs time to reach firedrill.
+    Instant::now() + Duration::from_millis(request.timeout_ms.saturating_sub(2).into())
 }
 
 /// Turns an error or a timeout into UNAVAILABLE.
-async fn within<T>(limit: Duration, call: impl Future<Output = Result<T>>) -> Result<T, Status> {
+pub async fn within<T>(limit: Duration, call: impl Future<Output = Result<T>>) -> Result<T, Status> {
     let result = timeout(limit, call).await;
     let result = result.unwrap_or_else(|_| Err(anyhow!("no answer within {limit:?}")));
     result.map_err(|error| Status::unavailable(format!("{error:#}")))
@@ -180,7 +198,7 @@ async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformRespo
             };
             attempt(system, write, &mut response.node).await.map(|_| None)
         }
-        Kind::Unspecified => Err(Failure::Failed("unknown kind of operation".to_owned())),
+        _ => Err(Failure::Failed("unsupported kind of operation".to_owned())),
     };
     let outcome;
     (outcome, response.position, response.error) = match result {
@@ -194,8 +212,7 @@ async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformRespo
 
 /// Makes one attempt within its timeout. If the system routes, sets `routed_to` to the node's name.
 async fn attempt<S: System>(system: &S, put: PerformRequest, routed_to: &mut String) -> Result<Option<u64>, Failure> {
-    // Timers round up to a millisecond, and the answer needs time to reach firedrill.
-    let deadline = Instant::now() + Duration::from_millis(put.timeout_ms.saturating_sub(2).into());
+    let deadline = deadline(&put);
     let mut address = &put.address;
     if S::features().routes {
         let node = system.route().ok_or_else(|| Failure::Failed("no primary".to_owned()))?;
@@ -211,7 +228,7 @@ async fn attempt<S: System>(system: &S, put: PerformRequest, routed_to: &mut Str
     answer.unwrap_or_else(|_| Err(Failure::Unknown("timeout".to_owned())))
 }
 
-fn connect_failure(error: &anyhow::Error) -> String {
+pub fn connect_failure(error: &anyhow::Error) -> String {
     let cause = error.chain().find_map(|cause| cause.downcast_ref::<io::Error>());
     match cause.map(io::Error::kind) {
         Some(kind @ (io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)) => kind.to_string(),
