@@ -161,6 +161,7 @@ impl System for Nats {
             consumes: true,
             reads: true,
             reports_status: true,
+            sessions: false,
         }
     }
 

@@ -207,6 +207,7 @@ impl System for Postgres {
             consumes: false,
             reads: true,
             reports_status: true,
+            sessions: false,
         }
     }
 

@@ -183,6 +183,7 @@ impl System for RabbitMq {
             consumes: true,
             reads: false,
             reports_status: true,
+            sessions: false,
         }
     }
 
