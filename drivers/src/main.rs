@@ -1,9 +1,10 @@
-//! `firedrill-driver`: drivers for NATS JetStream, RabbitMQ and PostgreSQL.
+//! `firedrill-driver`: drivers for NATS JetStream, RabbitMQ, PostgreSQL and MQTT.
 //!
 //! `serve` implements `firedrill.v1.Driver` for any [`system::System`], and `sessions` for any
 //! [`sessions::Messaging`]. Each system is one module.
 
 mod connections;
+mod mqtt;
 mod nats;
 mod postgres;
 mod rabbitmq;
@@ -14,6 +15,7 @@ mod system;
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: firedrill-driver nats|rabbitmq|postgres
+       firedrill-driver mqtt [--keepalive SECONDS]
 
 firedrill starts this program for a scenario with `driver: [firedrill-driver, nats]`.";
 
@@ -24,6 +26,9 @@ async fn main() -> ExitCode {
         "nats" => serve::run::<nats::Nats>().await,
         "rabbitmq" => serve::run::<rabbitmq::RabbitMq>().await,
         "postgres" => serve::run::<postgres::Postgres>().await,
+        _ if arguments.first().is_some_and(|name| name == "mqtt") => {
+            async { sessions::run(mqtt::Mqtt::new(&arguments[1..])?).await }.await
+        }
         "--help" | "-h" => {
             println!("{USAGE}");
             Ok(())

@@ -258,7 +258,7 @@ impl<M: Messaging> Connections<M> {
     }
 }
 
-struct Service<M> {
+pub struct Service<M> {
     connections: Arc<Connections<M>>,
     /// Events wait here until Listen is called.
     events: Mutex<Option<mpsc::Receiver<Result<ConnectionEvent, Status>>>>,
@@ -268,7 +268,7 @@ struct Service<M> {
 }
 
 impl<M> Service<M> {
-    fn new(system: M) -> Self {
+    pub fn new(system: M) -> Self {
         let (events, receiver) = mpsc::channel(BUFFER);
         let open = Mutex::default();
         Self {
@@ -416,10 +416,25 @@ mod tests {
         ReceivedMessage { body, sender }
     }
 
+    impl<M: Messaging> Service<M> {
+        pub fn perform_one(&self, request: PerformRequest) -> Answer {
+            self.connections.start(request)
+        }
+
+        pub async fn events(&mut self) -> Vec<Event> {
+            let receiver = self.events.get_mut().unwrap().as_mut().unwrap();
+            let mut events = Vec::new();
+            while let Ok(Some(event)) = timeout(Duration::from_secs(1), receiver.recv()).await {
+                events.extend(event.unwrap().event);
+            }
+            events
+        }
+    }
+
     impl Service<Fake> {
         /// `text` is the address, the recipient and the body.
         fn start(&self, kind: Kind, text: &str) -> Answer {
-            self.connections.start(PerformRequest {
+            self.perform_one(PerformRequest {
                 kind: kind.into(),
                 address: text.into(),
                 log: text.into(),
@@ -432,15 +447,6 @@ mod tests {
 
         fn sockets(&self) -> usize {
             Arc::strong_count(&self.connections.system.0) - 1
-        }
-
-        async fn events(&mut self) -> Vec<Event> {
-            let receiver = self.events.get_mut().unwrap().as_mut().unwrap();
-            let mut events = Vec::new();
-            while let Ok(Some(event)) = timeout(Duration::from_secs(1), receiver.recv()).await {
-                events.extend(event.unwrap().event);
-            }
-            events
         }
     }
 
