@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Installs NATS, RabbitMQ, PostgreSQL, Valkey and etcd into PREFIX, from Debian and conda-forge. Add PREFIX/bin to PATH afterwards.
+# Installs NATS, RabbitMQ, PostgreSQL, Valkey, etcd and Mosquitto into PREFIX, from Debian and conda-forge.
+# Add PREFIX/bin to PATH afterwards.
 # Usage: scenarios/systems/install.sh PREFIX
 # Needs Debian 12 or newer and micromamba, but not root. Changes nothing outside PREFIX except micromamba's cache.
 # What is already installed is kept; delete PREFIX to upgrade.
@@ -7,7 +8,7 @@ set -euo pipefail
 [ $# = 1 ] || { echo "usage: $0 PREFIX" >&2; exit 2; }
 mkdir -p "$1/bin"
 prefix=$(realpath "$1")
-conda_packages=(valkey-server=9.1.0 rabbitmq-server=4.2.5 postgresql=18.6)
+conda_packages=(valkey-server=9.1.0 rabbitmq-server=4.2.5 postgresql=18.6 mosquitto=2.0.20)
 
 # unpack_debian SUITE PACKAGE...: unpacks the packages into PREFIX/SUITE, using the host's mirror and keys with a private apt state.
 unpack_debian() {
@@ -60,6 +61,7 @@ if [ "$(cat "$prefix/conda/installed" 2>/dev/null)" != "${conda_packages[*]}" ];
   echo "${conda_packages[*]}" >"$prefix/conda/installed"
 fi
 link conda/bin valkey-{server,cli} postgres initdb psql pg_{basebackup,controldata,ctl,isready,rewind}
+link conda/sbin mosquitto
 # RabbitMQ's scripts look for Erlang on PATH.
 for program in rabbitmqctl rabbitmq-{server,diagnostics,plugins,queues,upgrade}; do
   rm -f "$prefix/bin/$program"

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Runs the faults, outages and migrations on the five presets, and writes docs/systems/results.md.
+"""Runs the faults, outages and migrations on the presets with a `put` load, and writes docs/systems/results.md.
 
 Needs the servers (install.sh) on PATH and the Python packages in requirements.txt. Repeat the command to continue after an
 interruption: a run that has a verdict is kept. Exits with 1 if a selected run has no verdict or an unexpected one.
