@@ -9,10 +9,11 @@ mkdir -p "$1/bin"
 prefix=$(realpath "$1")
 conda_packages=(valkey-server=9.1.0 rabbitmq-server=4.2.5 postgresql=18.6)
 
-# unpack_debian SUITE PACKAGE...: unpacks the packages into PREFIX/SUITE, using the host's mirror and keys with a private apt state.
+# unpack_debian SUITE[-NAME] PACKAGE...: unpacks the packages into PREFIX/SUITE[-NAME], using the host's mirror and keys with a
+# private apt state.
 unpack_debian() {
-  local suite=$1 state=$prefix/apt mirror package
-  [ ! -d "$prefix/$suite" ] || return 0
+  local suite=${1%%-*} state=$prefix/apt mirror package
+  [ ! -d "$prefix/$1" ] || return 0
   # shellcheck disable=SC2016 # apt expands the variable
   mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' |
     awk -v release="$(. /etc/os-release && echo "$VERSION_CODENAME")" '$2 == release && $1 ~ /\/debian\/$/ && !seen++ { print $1 }')
@@ -29,7 +30,7 @@ unpack_debian() {
   "${apt[@]}" update --error-on=any
   (cd "$state" && "${apt[@]}" download "${@:2}")
   for package in "$state"/*.deb; do dpkg -x "$package" "$state/root"; done
-  mv "$state/root" "$prefix/$suite"
+  mv "$state/root" "$prefix/$1"
   rm -rf "$state"
 }
 
@@ -53,6 +54,17 @@ for version in 3.4 3.5; do
   [[ $("$prefix/bin/etcd-$version" --version) == "etcd Version: $version."* ]] ||
     { echo "$prefix/bin/etcd-$version is not etcd $version: Debian has changed its version" >&2; exit 1; }
 done
+
+unpack_debian bookworm-ejabberd ejabberd libexpat1 libyaml-0-2 \
+  erlang-{asn1,base,base64url,crypto,idna,inets,jiffy,jose,mnesia,os-mon,public-key,runtime-tools,ssl,syntax-tools,unicode-util-compat,xmerl} \
+  erlang-p1-{acme,cache-tab,eimp,mqtree,pkix,stringprep,stun,tls,utils,xml,xmpp,yaml,yconf,zlib}
+# Debian's scripts have fixed paths, and run only as the user `ejabberd`.
+root=$prefix/bookworm-ejabberd
+sed -i "s|ROOTDIR=/.*|ROOTDIR=$root/usr/lib/erlang|" "$root/usr/lib/erlang/bin/erl"
+sed -E -e "s#^(ERL|EPMD)=\"#&$root#" -e 's/^INSTALLUSER=.*/INSTALLUSER=/' -e 's/echo "WARNING: .* as root".*//' \
+  -e "s#^ERL_LIBS='(.*)'#ERL_LIBS='$root\\1'; export LD_LIBRARY_PATH='$root\\1:$root/lib/$(uname -m)-linux-gnu'#" \
+  "$root/usr/sbin/ejabberdctl" >"$prefix/bin/ejabberdctl"
+chmod +x "$prefix/bin/ejabberdctl"
 
 if [ "$(cat "$prefix/conda/installed" 2>/dev/null)" != "${conda_packages[*]}" ]; then
   rm -rf "$prefix/conda"

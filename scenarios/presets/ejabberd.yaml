@@ -1,0 +1,81 @@
+description: ejabberd (XMPP) on three nodes, with Mnesia
+install: "scenarios/systems/install.sh in firedrill's repository"
+system:
+  kind: command
+  nodes: 3
+  # Fixed ports and host names put the traffic between nodes under network faults.
+  listens: { client: 5222 }
+  peers: "ejabberd@{name}"
+  env:
+    # More top-level lines for ejabberd.yml.
+    CONFIG: ""
+    # Seconds of silence after which a node drops a peer. ejabberd's default is 60.
+    NET_TICKTIME: "8"
+    HOME: "{dir}"
+    CONFIG_DIR: "{dir}"
+    LOGS_DIR: "{dir}"
+    SPOOL_DIR: "{disk}/mnesia"
+    # With one port for all nodes, no epmd is needed.
+    ERL_DIST_PORT: "5210"
+  init:
+    - sh
+    - -ec
+    - |
+      touch "$CONFIG_DIR/inetrc"
+      # The nodes share the host's cores, so their schedulers must not wait by spinning.
+      cat > "$CONFIG_DIR/ejabberdctl.cfg" <<END
+      ERLANG_NODE=ejabberd@{name}
+      ERL_OPTIONS="-setcookie firedrill -kernel net_ticktime $NET_TICKTIME +sbwt none +sbwtdcpu none +sbwtdio none"
+      END
+      cat > "$CONFIG_DIR/ejabberd.yml" <<END
+      hosts: [localhost]
+      net_ticktime: $NET_TICKTIME
+      acme:
+        auto: false
+      listen:
+        - port: 5222
+          module: ejabberd_c2s
+          backlog: 1024
+      registration_timeout: infinity
+      shaper_rules:
+        max_user_offline_messages: infinity
+      modules:
+        mod_offline:
+          access_max_user_messages: max_user_offline_messages
+        mod_register:
+          ip_access: all
+        mod_stream_mgmt:
+          resend_on_timeout: true
+      $CONFIG
+      END
+  command: [ejabberdctl, foreground]
+  setup:
+    - sh
+    - -ec
+    - |
+      for node in $(echo "{peers}" | tr , ' '); do
+        [ "$node" = "ejabberd@{name}" ] || ejabberdctl --no-timeout --node "$node" join_cluster "ejabberd@{name}"
+      done
+      for node in $(echo "{peers}" | tr , ' '); do ejabberdctl list_cluster | grep -w "$node"; done
+  operations:
+    after_join:
+      - sh
+      - -ec
+      - |
+        member=$(echo "{peers}" | tr , '\n' | grep -vx "ejabberd@{name}" | head -1)
+        ejabberdctl --no-timeout join_cluster "$member"
+        ejabberdctl list_cluster | grep -w "$member"
+    remove_member: [ejabberdctl, --no-timeout, leave_cluster, "ejabberd@{target.name}"]
+  ready: { tcp: client }
+  start_timeout: 3m
+  driver: [firedrill-driver, xmpp]
+  # An acknowledged message may be only in the memory of a node, and one that a lost connection did not acknowledge comes again.
+  guarantee: [best_effort]
+load:
+  - send: { users: 100, size: 256B }
+    rate: 100/s
+    probe: 50/s
+steady_state: { for: 3s, timeout: 60s, require: ["send.success >= 99%", "deliver.success >= 99%", "deliver.p99 < 1s"] }
+settle: { stable_for: 3s, timeout: 60s }
+expect:
+  slo: ["deliver.lost < 1"]
