@@ -1,4 +1,4 @@
-//! `firedrill-driver`: drivers for NATS JetStream, RabbitMQ, PostgreSQL and MQTT.
+//! `firedrill-driver`: drivers for NATS JetStream, RabbitMQ, PostgreSQL, MQTT and XMPP.
 //!
 //! `serve` implements `firedrill.v1.Driver` for any [`system::System`], and `sessions` for any
 //! [`sessions::Messaging`]. Each system is one module.
@@ -11,10 +11,11 @@ mod rabbitmq;
 mod serve;
 mod sessions;
 mod system;
+mod xmpp;
 
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: firedrill-driver nats|rabbitmq|postgres
+const USAGE: &str = "usage: firedrill-driver nats|rabbitmq|postgres|xmpp
        firedrill-driver mqtt [--keepalive SECONDS]
 
 firedrill starts this program for a scenario with `driver: [firedrill-driver, nats]`.";
@@ -26,6 +27,7 @@ async fn main() -> ExitCode {
         "nats" => serve::run::<nats::Nats>().await,
         "rabbitmq" => serve::run::<rabbitmq::RabbitMq>().await,
         "postgres" => serve::run::<postgres::Postgres>().await,
+        "xmpp" => sessions::run(xmpp::Xmpp).await,
         _ if arguments.first().is_some_and(|name| name == "mqtt") => {
             async { sessions::run(mqtt::Mqtt::new(&arguments[1..])?).await }.await
         }
