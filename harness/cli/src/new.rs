@@ -63,6 +63,7 @@ enum Language {
 const MESSAGING: &str = include_str!("templates/messaging.yaml");
 const COMMAND: &str = include_str!("templates/command.yaml");
 const PRESET: &str = include_str!("templates/preset.yaml");
+const SESSIONS: &str = include_str!("templates/sessions.yaml");
 const PYTHON_DRIVER: &str = include_str!("../../../python/examples/pubsub_driver.py");
 const PYTHON_SCENARIO: &str = include_str!("../../../python/examples/pubsub_driver.yaml");
 /// PostgreSQL does not fail over by itself.
@@ -89,7 +90,7 @@ pub(crate) fn main(args: &Args) -> Ended {
     let text = match args.system {
         Some(preset) => {
             let promotion = if preset.name == "postgres" { PROMOTION } else { "" };
-            let text = PRESET.replace("PROMOTION", promotion);
+            let text = if preset.has_sessions() { SESSIONS } else { PRESET }.replace("PROMOTION", promotion);
             text.replace("NAME", &name).replace("PRESET", preset.name)
         }
         None => template(args.kind, &name),

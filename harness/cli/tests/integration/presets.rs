@@ -50,7 +50,11 @@ fn new_scenario_of_each_preset_says_how_to_install_its_server() {
         std::os::unix::fs::symlink("/bin/sh", bench.path("sh")).unwrap();
         let file = format!("{}-drill.yaml", preset.name);
         assert_output(&run(&["new", "--system", preset.name]), 0, &[&file]);
-        assert_output(&run(&["plan", &file]), 0, &["kill"]);
+        assert_output(
+            &run(&["plan", &file]),
+            0,
+            &[if preset.has_sessions() { "disconnect" } else { "kill" }],
+        );
         let output = run(&["run", &file]);
         // Some presets need namespaces, which is reported first.
         if !crate::common::text(&output).contains("docs/isolation.md") {
@@ -103,6 +107,18 @@ fn outages_plan_on_every_preset_or_name_the_missing_key() {
     let (mut planned, mut refused) = (0, Vec::new());
     for outage in outages.filter(|outage| outage.scenario.portable.is_some()) {
         for preset in Preset::all() {
+            if preset.name == "mosquitto"
+                && ["whatsapp-2014-vlan", "whatsapp-2014-migration"].contains(&outage.scenario.name.as_str())
+            {
+                // They need a second node.
+                let planned = outage
+                    .on_system(preset.name)
+                    .ok()
+                    .map(|it| plan::plan(&it, None, "process"));
+                assert!(!matches!(planned, Some(Ok(_))), "{}", outage.path);
+                refused.push(preset.name);
+                continue;
+            }
             match outage.on_system(preset.name) {
                 Ok(replay) => {
                     let table = plan::table(&plan::plan(&replay, None, "process").unwrap());
@@ -121,7 +137,9 @@ fn outages_plan_on_every_preset_or_name_the_missing_key() {
     }
     assert_eq!(planned + refused.len(), 5 * Preset::all().len());
     assert!(
-        refused.iter().all(|name| ["postgres", "valkey"].contains(name)),
+        refused
+            .iter()
+            .all(|name| ["mosquitto", "postgres", "valkey"].contains(name)),
         "{refused:?}"
     );
 }

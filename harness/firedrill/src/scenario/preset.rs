@@ -69,6 +69,12 @@ impl Preset {
         })
     }
 
+    /// Returns whether its own load is a `send` between users.
+    #[must_use]
+    pub fn has_sessions(&self) -> bool {
+        self.sections().is_ok_and(|it| it["load"][0]["send"].is_object())
+    }
+
     /// Returns the scenario sections that it provides.
     pub(super) fn sections(&self) -> Result<Value, ScenarioError> {
         Ok(read_file(&format!("preset {}", self.name), self.text, 1)?.value)
