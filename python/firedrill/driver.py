@@ -20,7 +20,7 @@ from .v1 import driver_pb2_grpc
 
 # At either limit the driver waits, and firedrill reports the stall.
 IN_FLIGHT_MAX = 1 << 16
-QUEUE_MAX = 1024
+QUEUE_MAX = 1 << 14
 RECONNECT_INTERVAL = 0.1
 
 _Request, _Response = pb.PerformRequest, pb.PerformResponse
@@ -181,10 +181,30 @@ def _is_local(error):
     return False
 
 
+class _Stream(asyncio.Queue):
+    """Messages on their way to firedrill."""
+
+    is_open = False
+
+    async def __aiter__(self):
+        self.is_open = True
+        while True:
+            if isinstance(item := await self.get(), asyncio.Event):
+                item.set()
+            else:
+                yield item
+
+    async def flush(self):
+        """Waits until all that is queued now has been written."""
+        if self.is_open:
+            await self.put(written := asyncio.Event())
+            await written.wait()
+
+
 class _Service(driver_pb2_grpc.DriverServicer):
     def __init__(self, driver):
         self.driver, self.tasks, self.connections, self.consumed = driver, set(), {}, 0
-        self.events = asyncio.Queue(QUEUE_MAX)
+        self.events, self.messages = _Stream(QUEUE_MAX), _Stream(QUEUE_MAX)
         pairs = [("consume", "drain"), ("drain", "consume"), ("connect", "send"), ("send", "connect")]
         for method, needed in pairs + ([] if driver.routes else [("put", "request")]):
             if self.has(method) and not self.has(needed):
@@ -278,11 +298,11 @@ class _Service(driver_pb2_grpc.DriverServicer):
             return pb.ReplicaStatus(**{**vars(status), "role": f"ROLE_{status.role.upper()}"})
 
     async def Consume(self, request, context):
-        messages, in_order = asyncio.Queue(QUEUE_MAX), asyncio.Lock()
+        in_order = asyncio.Lock()
 
         async def deliver(log, body, position=None):
             async with in_order:
-                await messages.put(pb.ConsumedMessage(log=log, body=body, position=position))
+                await self.messages.put(pb.ConsumedMessage(log=log, body=body, position=position))
                 self.consumed += 1
 
         async def consume():
@@ -294,8 +314,8 @@ class _Service(driver_pb2_grpc.DriverServicer):
                 await asyncio.sleep(RECONNECT_INTERVAL)
 
         self.spawn(consume())
-        while True:
-            yield await messages.get()
+        async for message in self.messages:
+            yield message
 
     async def Drain(self, request, context):
         async with self.unavailable_on_error(context):
@@ -307,8 +327,8 @@ class _Service(driver_pb2_grpc.DriverServicer):
         return pb.DrainResponse(consumed=self.consumed)
 
     async def Listen(self, request, context):
-        while True:
-            yield await self.events.get()
+        async for event in self.events:
+            yield event
 
     async def Perform(self, requests, context):
         # Bounded by `slots`.
@@ -360,7 +380,9 @@ class _Service(driver_pb2_grpc.DriverServicer):
         connection = self.connections.get(request.connection)
         match request.kind:
             case _Request.KIND_PING:
-                pass
+                # Otherwise a backlog of deliveries in this process would count as the system's latency.
+                await self.events.flush()
+                await self.messages.flush()
             case _Request.KIND_PUT:
                 position = await self.method("put")(op)
                 if position is not None and type(position) is not int:
