@@ -68,6 +68,7 @@ pub(crate) fn collect<'a>(sampler: &Sampler<'a>, episodes: &[Episode], subsets: 
         });
     }
     let edges = edges(history, episodes);
+    let allows_loss = sampler.system.guarantee.is_some_and(|it| it.allows_loss);
     let start = |(subset, (samples, usual)): (&Subset<'_>, (SteadySamples, Option<UsualBacklog>))| {
         let baseline = samples.baseline(history, &sampler.system.name, subset.class, subset.group);
         Collector {
@@ -80,7 +81,8 @@ pub(crate) fn collect<'a>(sampler: &Sampler<'a>, episodes: &[Episode], subsets: 
     let mut collectors: Vec<_> = subsets.iter().zip(normal).map(start).collect();
     scan(Nanos(0)..Nanos(u64::MAX), &mut |index, sample| {
         let collector = &mut collectors[index];
-        if let Some(backlog) = &mut collector.backlog {
+        // A loss that the guarantee allows has its own budget, and is no backlog.
+        if let Some(backlog) = collector.backlog.as_mut().filter(|_| sample.ok || !allows_loss) {
             backlog.add(sample);
         }
         match &mut collector.thinner {

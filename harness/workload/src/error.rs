@@ -12,6 +12,9 @@ pub enum WorkloadError {
     /// The system did not complete a setup step or the fence.
     #[error("{0}")]
     Incomplete(String),
+    /// The system did not let the clients in before the load.
+    #[error("{0}")]
+    TimedOut(String),
     /// A requested change of rate or client state did not take effect.
     #[error("{0}")]
     NoEffect(String),

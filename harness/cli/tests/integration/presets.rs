@@ -107,10 +107,8 @@ fn outages_plan_on_every_preset_or_name_the_missing_key() {
     let (mut planned, mut refused) = (0, Vec::new());
     for outage in outages.filter(|outage| outage.scenario.portable.is_some()) {
         for preset in Preset::all() {
-            if preset.name == "mosquitto"
-                && ["whatsapp-2014-vlan", "whatsapp-2014-migration"].contains(&outage.scenario.name.as_str())
-            {
-                // They need a second node.
+            if preset.name == "mosquitto" && outage.scenario.name.as_str() == "whatsapp-2014-migration" {
+                // It needs a second node.
                 let planned = outage
                     .on_system(preset.name)
                     .ok()

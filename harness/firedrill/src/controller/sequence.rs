@@ -7,7 +7,7 @@ use firedrill_core::{
     history::{HarnessKind, Phase},
 };
 use firedrill_recovery::{Measurement, RUN, Row};
-use firedrill_workload::steady;
+use firedrill_workload::{WorkloadError, steady};
 
 use super::{analysis::RecoveryQuery, deployment::Deployment, error::Halt, run::Run, steps::StepRunner};
 
@@ -84,7 +84,10 @@ impl Run {
             .unless_stopped(async {
                 for deployment in &mut self.deployments {
                     deployment.arrange().await?;
-                    deployment.workload.prepare().await?;
+                    deployment.workload.prepare().await.map_err(|error| match error {
+                        WorkloadError::TimedOut(reason) => Halt::TimedOut(reason),
+                        other => other.into(),
+                    })?;
                 }
                 Ok(())
             })

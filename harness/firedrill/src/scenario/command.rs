@@ -87,8 +87,8 @@ pub struct CommandEntry {
     /// command: instead of `client`, the program and arguments of a driver, such as `[firedrill-driver, nats]`. It runs
     /// on the host. See docs/drivers.md.
     pub driver: Option<Vec<String>>,
-    /// command: with `driver`, what acknowledged puts are checked against: `at_least_once` or `exactly_once`, and
-    /// optionally `ordered`. Defaults to `[exactly_once, ordered]`.
+    /// command: with `driver`, what acknowledged writes are checked against: `exactly_once`, `at_least_once`,
+    /// `at_most_once` or `best_effort`, and optionally `ordered` or `sender_ordered`. Defaults to `[exactly_once, ordered]`.
     pub guarantee: Option<Vec<GuaranteeEntry>>,
 }
 

@@ -49,6 +49,10 @@ enum Bug {
     ForgetsOffline,
     HoldsUntilLogin,
     RefusesOne,
+    /// One node keeps its connections, but accepts no new ones.
+    RefusesAtOneNode,
+    /// The client's bug: it goes on reading.
+    IgnoresPause,
     Duplicates,
     Leaks,
     Reorders,
@@ -85,8 +89,8 @@ struct State {
     has_crashed: bool,
     /// Deliveries of the load that were dropped.
     dropped: u64,
-    /// When each login succeeded, in milliseconds.
-    logins: Vec<f64>,
+    /// The user and time of each login, in milliseconds.
+    logins: Vec<(usize, f64)>,
 }
 
 struct Broker {
@@ -94,6 +98,8 @@ struct Broker {
     balancer: Balancer,
     clock: RunClock,
     sink: OnceLock<EventSink>,
+    /// The first event that the workload objected to.
+    objection: OnceLock<&'static str>,
     login: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
@@ -113,10 +119,9 @@ impl Broker {
         for (sender, body) in mailbox.queue.drain(..) {
             // Both ways to name the sender are used.
             let sender = connection.is_multiple_of(2).then_some(sender.as_str());
-            assert!(self.sink.wait()(
-                connection,
-                ConnectionEvent::Message { body: &body, sender }
-            ));
+            if let Err(objection) = self.sink.wait()(connection, ConnectionEvent::Message { body: &body, sender }) {
+                self.objection.get_or_init(|| objection);
+            }
         }
     }
 
@@ -150,10 +155,15 @@ impl SessionClient for Broker {
         let _turn = self.login.lock().await;
         self.clock.sleep(LOGIN).await;
         let (node, state) = (node.unwrap(), &mut *lock(&self.state));
-        if state.down.contains(&node) || (self.has(Bug::RefusesOne) && session.user == VICTIM) {
+        if state.down.contains(&node)
+            || (self.has(Bug::RefusesAtOneNode) && node == 1)
+            || (self.has(Bug::RefusesOne) && session.user == VICTIM)
+        {
             return Err(CallFailure::refused("refused"));
         }
-        state.logins.push(self.clock.now().as_millis_f64());
+        state
+            .logins
+            .push((session.user[1..].parse().unwrap(), self.clock.now().as_millis_f64()));
         let mailbox = state
             .mailboxes
             .entry((session.user.clone(), session.device))
@@ -207,7 +217,9 @@ impl SessionClient for Broker {
     }
 
     async fn set_paused(&self, connection: u64, is_paused: bool) {
-        self.with_connection(connection, |it| it.is_paused = is_paused);
+        self.with_connection(connection, |it| {
+            it.is_paused = is_paused && !self.has(Bug::IgnoresPause)
+        });
     }
 
     fn allows_loss(&self) -> bool {
@@ -296,6 +308,7 @@ impl System for InMemory {
             balancer: Balancer::new(["n1", "n2", "n3"].map(str::to_owned)),
             clock: context.clock,
             sink: OnceLock::new(),
+            objection: OnceLock::new(),
             login: tokio::sync::Mutex::default(),
             state: Mutex::default(),
         });
@@ -351,7 +364,7 @@ impl Toggle for Crash {
         (state.down, state.has_crashed) = (BTreeSet::from_iter(active.then_some(self.0)), true);
         for mailbox in state.mailboxes.values_mut() {
             if let Some((connection, _)) = mailbox.link.take_if(|link| active && link.1 == self.0) {
-                broker.sink.wait()(connection, ConnectionEvent::Closed("reset"));
+                broker.sink.wait()(connection, ConnectionEvent::Closed("reset")).unwrap();
             }
         }
         Ok(String::new())
@@ -440,7 +453,8 @@ fn lost(outcome: &RunOutcome) -> Measurement {
 async fn correct_broker_passes_every_client_fault() {
     for send in [DIRECT, "users: 20, devices: 3", "users: 12, devices: 2, topics: 3"] {
         for step in [CRASH, DISCONNECT, PAUSE, RESTART] {
-            let (outcome, _) = Case::new(Bug::None, send, step).run(1).await;
+            let (outcome, broker) = Case::new(Bug::None, send, step).run(1).await;
+            assert_eq!(broker.objection.get(), None);
             assert_eq!(exit(&outcome), Exit::Pass, "{send}, {step}: {:?}", outcome.reasons);
             assert_eq!(lost(&outcome).high(), Some(0.0));
         }
@@ -478,6 +492,14 @@ async fn each_bug_fails_by_name() {
         ),
         (Bug::HoldsUntilLogin, DIRECT, PAUSE, false, "liveness", "still pending"),
         (Bug::RefusesOne, DIRECT, RESTART, false, "liveness", "of user 7"),
+        (
+            Bug::RefusesAtOneNode,
+            DIRECT,
+            RESTART,
+            false,
+            "node-recovery",
+            "cannot log in",
+        ),
         (Bug::Duplicates, DIRECT, PAUSE, false, "duplicate-delivered", "again"),
         (
             Bug::Leaks,
@@ -520,6 +542,27 @@ async fn allowed_loss_does_not_excuse_a_user_who_gets_nothing() {
     }
 }
 
+#[tokio::test]
+async fn client_that_reads_while_paused_is_caught() {
+    let (_, broker) = Case::new(Bug::IgnoresPause, DIRECT, PAUSE).run(1).await;
+    assert!(broker.objection.get().unwrap().contains("closed or paused"));
+}
+
+#[tokio::test]
+async fn user_who_can_never_log_in_makes_the_run_inconclusive() {
+    let case = Case {
+        from_start: true,
+        ..Case::new(Bug::RefusesOne, DIRECT, PAUSE)
+    };
+    let (outcome, _) = case.run(1).await;
+    assert_eq!(exit(&outcome), Exit::Inconclusive);
+    assert!(
+        outcome.reasons[0].contains("only 49 of 50 sessions"),
+        "{:?}",
+        outcome.reasons
+    );
+}
+
 /// The number lost is the broker's own count, its budget decides the verdict, and `sessions_back` ends at a login.
 #[tokio::test]
 async fn generated_losses_and_login_storms_match_the_broker() {
@@ -548,16 +591,22 @@ async fn generated_losses_and_login_storms_match_the_broker() {
         );
         exits.insert(outcome.exit_code);
 
-        // The first logins and the monitors' come first. The storm's follow each other without a pause.
-        let later = &state.logins[users * devices + 3..];
+        // The storm's logins follow each other without a pause, apart from those of health checks.
+        let of_users = state.logins.iter().filter(|it| it.0 <= users).map(|it| it.1);
+        let later: Vec<f64> = of_users.skip(users * devices).collect();
         let storm = later.chunk_by(|a, b| b - a < 100.0).next().unwrap();
-        let truth = (storm.len() as u32 * LOGIN).as_secs_f64() * 1e3;
+        let truth = storm[storm.len() - 1] - storm[0] + LOGIN.as_secs_f64() * 1e3;
         let mut rows = outcome.results.as_ref().unwrap().rows.iter();
         let row = rows.find(|it| it.class == "deliver" && it.fault != "run").unwrap();
         let back = row.metric("sessions_back").unwrap().value().unwrap();
+        // Logins of health checks can come first, and the metric does not wait for the last 1%.
         assert!(
-            (back - truth).abs() <= 0.1 * truth + 2.0,
+            (-25.0..=65.0).contains(&(back - truth)),
             "{what}: {back} ms, not {truth}"
+        );
+        assert!(
+            row.metric("drained").unwrap().value().is_some(),
+            "{what}: a loss is no backlog"
         );
     }
     assert_eq!(exits.len(), 2, "the budget must decide both ways");

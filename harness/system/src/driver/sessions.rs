@@ -81,7 +81,7 @@ impl SessionClient for Sessions {
         let listen = async move {
             let mut events = rpc.listen(ListenRequest {}).await?.into_inner();
             while let Some(proto::ConnectionEvent { connection, event }) = events.message().await? {
-                let is_known = match &event {
+                let result = match &event {
                     Some(Event::Message(message)) => {
                         let (body, sender) = (&message.body, Some(&*message.sender).filter(|it| !it.is_empty()));
                         sink(connection, ConnectionEvent::Message { body, sender })
@@ -89,10 +89,8 @@ impl SessionClient for Sessions {
                     Some(Event::Closed(reason)) => sink(connection, ConnectionEvent::Closed(&shorten(reason))),
                     None => return Ok(format!("sent an empty event for connection {connection}")),
                 };
-                if !is_known {
-                    return Ok(format!(
-                        "sent an event for connection {connection}, which was never opened"
-                    ));
+                if let Err(problem) = result {
+                    return Ok(format!("sent an event for connection {connection}, {problem}"));
                 }
             }
             Ok("ended the Listen stream".to_owned())

@@ -31,8 +31,8 @@ pub enum ConnectionEvent<'a> {
     Closed(&'a str),
 }
 
-/// Takes the events of each connection in order. Returns false for a connection that was never asked for.
-pub type EventSink = Box<dyn Fn(u64, ConnectionEvent<'_>) -> bool + Send + Sync>;
+/// Takes the events of each connection in order. An error says what the client should not have reported.
+pub type EventSink = Box<dyn Fn(u64, ConnectionEvent<'_>) -> Result<(), &'static str> + Send + Sync>;
 
 /// A client that holds many connections, each under a number that the workload chooses. It never retries or reconnects,
 /// and every call returns within its timeout or a few seconds.

@@ -29,6 +29,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 const MARKER_PATIENCE: Duration = Duration::from_secs(5);
 const IN_FLIGHT_MAX: usize = 256;
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
+/// For how long a successful login counts for a node's health.
+const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The markers in flight, each with the slots that it has yet to reach.
 #[derive(Debug, Default)]
@@ -194,8 +196,8 @@ pub(super) async fn confirm_losses(shared: Arc<Shared>) {
     }
 }
 
-/// Checks until the load stops that markers pass in both directions between `node` and one other. Users leave a failed node
-/// and do not return, so their messages would not show that it came back broken, or apart from the cluster.
+/// Checks until the load stops that `node` accepts logins, and that markers pass in both directions between it and one other.
+/// Users leave a failed node and do not return, so their messages would not show that it came back broken or apart.
 pub(super) async fn monitor(shared: Arc<Shared>, node: usize) {
     let (engine, monitors) = (&shared.engine, shared.population.monitors.clone());
     let Some(balancer) = shared.client.balancer() else {
@@ -204,6 +206,7 @@ pub(super) async fn monitor(shared: Arc<Shared>, node: usize) {
     let own = monitors.start + node;
     let others = (own + 1..monitors.end).chain(monitors.start..own);
     let mut others: Vec<usize> = others.collect();
+    let mut login_due = Nanos(0);
     while !engine.is_stopping() {
         let (sent, members) = (engine.clock.now(), shared.nodes());
         if members.contains(&node) {
@@ -215,13 +218,19 @@ pub(super) async fn monitor(shared: Arc<Shared>, node: usize) {
                 sender,
                 recipients: [recipient].into(),
             });
-            let error = match shared.states[own].link() {
+            let mut error = match shared.states[own].link() {
                 None => Some(format!("{NOT_CONNECTED}: {}", shared.states[own].ended.borrow().1)),
                 Some(_) => {
                     let (out, back) = tokio::join!(biased; out.test(&shared), back.test(&shared));
                     out.and(back).err()
                 }
             };
+            if error.is_none() && sent >= login_due {
+                error = shared.test_login(monitors.end + node, node).await.err();
+                if error.is_none() {
+                    login_due = sent.plus(LOGIN_INTERVAL);
+                }
+            }
             match (&error, others.iter().position(|it| *it == partner)) {
                 (None, _) => pick.into_iter().for_each(|pick| pick.succeeded()),
                 // The fault may be the partner's.

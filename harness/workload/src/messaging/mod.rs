@@ -211,10 +211,10 @@ impl Workload for MessagingWorkload {
         shared.sessions.set_up(&all).await.map_err(WorkloadError::Incomplete)?;
         let weak = Arc::downgrade(shared);
         let sink = move |connection, event: ConnectionEvent<'_>| {
-            weak.upgrade().is_none_or(|it| it.on_event(connection, event))
+            weak.upgrade().map_or(Ok(()), |it| it.on_event(connection, event))
         };
         shared.sessions.listen(Box::new(sink));
-        for slot in 0..all.len() {
+        for slot in 0..shared.population.monitors.end {
             self.sessions
                 .spawn_on(session::run(Arc::clone(shared), slot), self.listeners.handle());
         }
@@ -223,7 +223,7 @@ impl Workload for MessagingWorkload {
             if shared.connected() > most {
                 (most, since) = (shared.connected(), clock.now());
             } else if clock.now().since(since) > timeout {
-                return Err(WorkloadError::Incomplete(format!(
+                return Err(WorkloadError::TimedOut(format!(
                     "only {most} of {} sessions logged in, and no more within `start_timeout` ({timeout:?}): {}",
                     shared.users().len(),
                     waiting.ended.borrow().1

@@ -45,7 +45,7 @@ struct Circle {
 /// All sessions of a workload.
 #[derive(Debug, Default)]
 pub(super) struct Population {
-    /// The loads' sessions, and then the monitors.
+    /// The loads' sessions, then the monitors, and then one for each monitor that only tests logging in.
     pub(super) members: Vec<Member>,
     pub(super) inboxes: Vec<Inbox>,
     /// The slots of the sessions that check each node's health.
@@ -85,10 +85,10 @@ impl Population {
             }
         }
         let first = population.members.len();
-        for _ in 0..monitors {
+        for _ in 0..2 * monitors {
             population.add_user(None, 1);
         }
-        population.monitors = first..population.members.len();
+        population.monitors = first..first + monitors;
         population
     }
 

@@ -3,7 +3,7 @@
 use std::{
     future::pending,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -21,6 +21,7 @@ use super::{ClientFault, ClientFaults, ConnectionEvent, RECONNECT, Shared, marke
 use crate::{back_off, engine::Intent, payload};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const LOGIN_TEST_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// A connection that lasts this long resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(2);
 /// How often the monitor of a spare node looks whether it has joined.
@@ -45,6 +46,8 @@ pub(super) struct SessionState {
     pub(super) log_in_again: Notify,
     /// The latest connection that failed or ended, and why.
     pub(super) ended: watch::Sender<(u64, String)>,
+    /// The connections up to this one are closed or paused, so they cannot get an item above this ID.
+    silenced: Mutex<(u64, u64)>,
     attempts: AtomicU32,
     received: AtomicU64,
 }
@@ -52,6 +55,10 @@ pub(super) struct SessionState {
 impl SessionState {
     pub(super) fn link(&self) -> Option<Link> {
         *self.link.borrow()
+    }
+
+    fn next_connection(&self, slot: usize) -> u64 {
+        (slot as u64) << 32 | u64::from(self.attempts.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
     fn end(&self, connection: u64, reason: &str) {
@@ -66,21 +73,41 @@ impl SessionState {
 }
 
 impl Shared {
-    /// Returns false for a connection that was never asked for.
-    pub(super) fn on_event(&self, connection: u64, event: ConnectionEvent<'_>) -> bool {
+    /// Closes a connection. A client that goes on receiving would make a client fault look harmless.
+    async fn disconnect(&self, connection: u64) {
+        self.sessions.disconnect(connection).await;
+        *lock(&self.states[split(connection).0].silenced) = (connection, self.engine.next_id());
+    }
+
+    /// Logs in at `node` and out again, with a session that has no task.
+    pub(super) async fn test_login(&self, slot: usize, node: usize) -> Result<(), String> {
+        let (connection, session) = (
+            self.states[slot].next_connection(slot),
+            &self.population.members[slot].session,
+        );
+        let timeout = self.timeout.max(LOGIN_TEST_TIMEOUT_MIN);
+        let result = self.sessions.connect(connection, session, Some(node), timeout).await;
+        result.map_err(|failure| format!("cannot log in: {}", failure.reason))?;
+        self.disconnect(connection).await;
+        Ok(())
+    }
+
+    pub(super) fn on_event(&self, connection: u64, event: ConnectionEvent<'_>) -> Result<(), &'static str> {
         let (slot, attempt) = split(connection);
         let is_known = |it: &&SessionState| (1..=it.attempts.load(Ordering::Acquire)).contains(&attempt);
-        let Some(state) = self.states.get(slot).filter(is_known) else {
-            return false;
-        };
+        let state = self.states.get(slot).filter(is_known).ok_or("which was never opened")?;
+        let (silenced, after) = *lock(&state.silenced);
         match event {
             ConnectionEvent::Closed(reason) => state.end(connection, reason),
             ConnectionEvent::Message { body, sender } => match payload::decode(body) {
                 Some(id) if id >= markers::FIRST => self.markers.arrived(id, slot),
+                Some(id) if connection <= silenced && id > after => {
+                    return Err("which was closed or paused before the message was sent");
+                }
                 item => self.record_delivery(connection, item, body, sender),
             },
         }
-        true
+        Ok(())
     }
 
     fn record_delivery(&self, connection: u64, item: Option<u64>, body: &[u8], sender: Option<&str>) {
@@ -217,12 +244,12 @@ impl SessionTask<'_> {
 
     async fn connect(&mut self, node: Option<usize>) -> Option<Link> {
         let shared = self.shared;
-        let attempt = self.state.attempts.fetch_add(1, Ordering::AcqRel) + 1;
+        let connection = self.state.next_connection(self.slot);
+        let (_, attempt) = split(connection);
         let _permit = match attempt {
             1 => shared.first_logins.acquire().await.ok(),
             _ => None,
         };
-        let connection = (self.slot as u64) << 32 | u64::from(attempt);
         let (intent, earlier) = self.login.take().unwrap_or_else(|| self.new_login());
         let (sent, session) = (self.now(), &shared.population.members[self.slot].session);
         let result = shared
@@ -273,7 +300,7 @@ impl SessionTask<'_> {
             Some(_) => "disconnected".to_owned(),
         };
         self.record(SessionChange::Lost { reason });
-        self.shared.sessions.disconnect(link.connection).await;
+        self.shared.disconnect(link.connection).await;
         fault
     }
 
@@ -298,7 +325,11 @@ impl SessionTask<'_> {
 
     async fn set_paused(&self, link: Option<Link>, is_paused: bool) {
         if let Some(link) = link {
+            *lock(&self.state.silenced) = (0, 0);
             self.shared.sessions.set_paused(link.connection, is_paused).await;
+            if is_paused {
+                *lock(&self.state.silenced) = (link.connection, self.shared.engine.next_id());
+            }
         }
         self.record(match is_paused {
             true => SessionChange::Paused,
