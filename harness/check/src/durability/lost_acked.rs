@@ -116,16 +116,21 @@ impl DataLoss {
         loss
     }
 
-    /// Counts the deliveries of one system instead: one for each message and device.
+    /// Counts the deliveries of one system instead: one for each message and device. One that arrived only after a
+    /// driver's session logged in again at the end is unverified, because a user who stays connected never gets it.
     #[must_use]
     pub fn of_deliveries(history: &History, system: &SystemView) -> Self {
         let index = DeliveryIndex::of(history, system);
         let count = |(lost, all), it| (lost + u64::from(index.status(it).is_missing()), all + 1);
         let (lost, missing) = system.missing_deliveries().fold((0, 0), count);
+        let fence = history.fenced_from();
+        let may_be_late = system.has_consumer() && !system.sessions.is_empty() && system.last_arrival > fence;
+        let deliveries = system.deliveries().take_while(|_| may_be_late);
+        let late = deliveries.filter(|it| it.delivered > Some(fence)).count() as u64;
         Self {
             acknowledged: system.totals.due,
             lost,
-            unverified: missing - lost,
+            unverified: missing - lost + late,
         }
     }
 }

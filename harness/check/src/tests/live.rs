@@ -73,7 +73,7 @@ fn a_violation_that_the_guarantee_allows_is_not_reported() {
     let mut events = script().events();
     let index = events.iter().position(|it| matches!(it, Event::Delivered(_))).unwrap();
     events.insert(index, events[index].clone());
-    let reported = |exactly_once| {
+    let reported = |exactly_once: bool| {
         let mut header = script().header();
         header.plan.systems[0].guarantee = Some(Guarantee {
             allows_duplicates: !exactly_once,

@@ -434,6 +434,8 @@ impl Case {
     }
 }
 
+/// One user on each node sends probes.
+const PROBES: usize = 3;
 const DIRECT: &str = "users: 50";
 const TOPIC: &str = "users: 50, topics: 1";
 const CRASH: &str = "crash: 0, heal_after: 2s";
@@ -457,6 +459,15 @@ async fn correct_broker_passes_every_client_fault() {
             assert_eq!(broker.objection.get(), None);
             assert_eq!(exit(&outcome), Exit::Pass, "{send}, {step}: {:?}", outcome.reasons);
             assert_eq!(lost(&outcome).high(), Some(0.0));
+            // A probe every 200 ms, and 17 to 21 sessions that take 20 ms each to log in elsewhere.
+            let mut rows = outcome.results.as_ref().unwrap().rows.iter();
+            let gap = rows
+                .find(|it| it.class == "send")
+                .unwrap()
+                .worst_gap_ms
+                .value()
+                .unwrap();
+            assert!(step != CRASH || (199.0..=801.0).contains(&gap), "{send}: {gap} ms");
         }
     }
 }
@@ -543,6 +554,17 @@ async fn allowed_loss_does_not_excuse_a_user_who_gets_nothing() {
 }
 
 #[tokio::test]
+async fn message_that_waits_for_the_last_login_does_not_pass_as_delivered() {
+    let case = Case {
+        lost_max: Some(0),
+        ..Case::new(Bug::HoldsUntilLogin, DIRECT, PAUSE)
+    };
+    let (outcome, _) = case.run(1).await;
+    assert!(lost(&outcome).low() == Some(0.0) && lost(&outcome).high() > Some(0.0));
+    assert_ne!(exit(&outcome), Exit::Pass);
+}
+
+#[tokio::test]
 async fn client_that_reads_while_paused_is_caught() {
     let (_, broker) = Case::new(Bug::IgnoresPause, DIRECT, PAUSE).run(1).await;
     assert!(broker.objection.get().unwrap().contains("closed or paused"));
@@ -557,7 +579,7 @@ async fn user_who_can_never_log_in_makes_the_run_inconclusive() {
     let (outcome, _) = case.run(1).await;
     assert_eq!(exit(&outcome), Exit::Inconclusive);
     assert!(
-        outcome.reasons[0].contains("only 49 of 50 sessions"),
+        outcome.reasons[0].contains("only 52 of 53 sessions"),
         "{:?}",
         outcome.reasons
     );
@@ -592,8 +614,8 @@ async fn generated_losses_and_login_storms_match_the_broker() {
         exits.insert(outcome.exit_code);
 
         // The storm's logins follow each other without a pause, apart from those of health checks.
-        let of_users = state.logins.iter().filter(|it| it.0 <= users).map(|it| it.1);
-        let later: Vec<f64> = of_users.skip(users * devices).collect();
+        let of_users = state.logins.iter().filter(|it| it.0 <= users + PROBES).map(|it| it.1);
+        let later: Vec<f64> = of_users.skip(users * devices + PROBES).collect();
         let storm = later.chunk_by(|a, b| b - a < 100.0).next().unwrap();
         let truth = storm[storm.len() - 1] - storm[0] + LOGIN.as_secs_f64() * 1e3;
         let mut rows = outcome.results.as_ref().unwrap().rows.iter();

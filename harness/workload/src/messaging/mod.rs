@@ -109,7 +109,13 @@ impl MessagingWorkload {
         })?;
         // A single node gets all the load, whatever its health.
         let nodes = config.client.balancer().map(|it| it.names().len()).filter(|it| *it > 1);
-        let population = Population::new(&config.loads, nodes.unwrap_or(0), &config.streams);
+        let has_probe = config.loads.iter().any(|load| load.probe.is_some());
+        let probes = if has_probe {
+            members(&*config.client).len().max(1)
+        } else {
+            0
+        };
+        let population = Population::new(&config.loads, probes, nodes.unwrap_or(0), &config.streams);
         let timeout_ms = config.loads.iter().map(|load| load.op_timeout_ms).max();
         let shared = Shared {
             engine: Engine::new(
@@ -144,6 +150,12 @@ impl MessagingWorkload {
     }
 }
 
+/// Returns the indexes of the nodes that are members now. There are none if the client chooses the nodes.
+fn members(client: &dyn OpClient) -> Vec<usize> {
+    let present = |it: &Balancer| Vec::from_iter((0..it.names().len()).filter(|node| !it.health(*node).is_absent));
+    client.balancer().map(present).unwrap_or_default()
+}
+
 impl Shared {
     /// Returns the states of the loads' sessions.
     fn users(&self) -> &[SessionState] {
@@ -165,10 +177,8 @@ impl Shared {
         slots.filter(|slot| sessions.contains(&session_number(*slot))).collect()
     }
 
-    /// Returns the indexes of the nodes that are members now. There are none if the client chooses the nodes.
     fn nodes(&self) -> Vec<usize> {
-        let members = |it: &Balancer| Vec::from_iter((0..it.names().len()).filter(|node| !it.health(*node).is_absent));
-        self.client.balancer().map(members).unwrap_or_default()
+        members(&*self.client)
     }
 
     fn node_of(&self, slot: usize) -> Option<usize> {

@@ -45,9 +45,11 @@ struct Circle {
 /// All sessions of a workload.
 #[derive(Debug, Default)]
 pub(super) struct Population {
-    /// The loads' sessions, then the monitors, and then one for each monitor that only tests logging in.
+    /// The loads' sessions, the probes', the monitors, and then one for each monitor that only tests logging in.
     pub(super) members: Vec<Member>,
     pub(super) inboxes: Vec<Inbox>,
+    /// The sender's slot and the inbox of each probe. A probe keeps to one conversation, so that its gaps are the service's.
+    pub(super) probes: Vec<(usize, usize)>,
     /// The slots of the sessions that check each node's health.
     pub(super) monitors: Range<usize>,
     circles: Vec<Circle>,
@@ -57,7 +59,7 @@ pub(super) struct Population {
 }
 
 impl Population {
-    pub(super) fn new(loads: &[LoadSpec], monitors: usize, streams: &RngStreams) -> Self {
+    pub(super) fn new(loads: &[LoadSpec], probes: usize, monitors: usize, streams: &RngStreams) -> Self {
         let request = loads.iter().find_map(|load| load.request.as_ref());
         let scope = request.map(|it| it.key_scope.to_ascii_lowercase()).unwrap_or_default();
         let mut population = Self {
@@ -83,6 +85,14 @@ impl Population {
                 let (sender, inbox) = population.conversation(number, turn);
                 population.inboxes[inbox].senders.push(sender);
             }
+        }
+        // Consecutive slots start on different nodes. A single probe needs a second user to write to.
+        let probe_users = (0..probes + usize::from(probes == 1)).map(|_| population.add_user(None, 1));
+        let probe_users: Vec<usize> = probe_users.collect();
+        for (sender, recipient) in probe_users.iter().zip(probe_users.iter().cycle().skip(1)).take(probes) {
+            let inbox = population.members[*recipient].inbox;
+            population.inboxes[inbox].senders.push(*sender);
+            population.probes.push((*sender, inbox));
         }
         let first = population.members.len();
         for _ in 0..2 * monitors {

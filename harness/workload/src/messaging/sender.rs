@@ -28,7 +28,8 @@ const SKIPS_MAX: usize = 64;
 struct Sender {
     load: usize,
     turn: usize,
-    is_probe: bool,
+    /// A probe's one conversation.
+    probe: Option<(usize, usize)>,
     policy: AttemptPolicy,
 }
 
@@ -41,21 +42,20 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
     };
     let (mut schedules, mut senders) = (MergedSchedules::default(), Vec::new());
     for (load, spec) in shared.loads.iter().enumerate() {
-        let sender = |is_probe: bool| Sender {
+        let sender = |probe| Sender {
             load,
-            // At equal rates, the probe would otherwise repeat the load's conversation.
-            turn: usize::from(is_probe) * spec.users as usize / 2,
-            is_probe,
+            turn: 0,
+            probe,
             policy: AttemptPolicy::of(spec, begin),
         };
         schedules.add_paced(schedule(&spec.schedule, format!("load {load}"))?);
-        senders.push(sender(false));
-        if let Some(probe) = spec.probe {
+        senders.push(sender(None));
+        for (probe, conversation) in spec.probe.iter().cycle().zip(&shared.population.probes) {
             schedules.add(schedule(
                 &ScheduleSpec::Constant { per_s: probe.per_s },
                 "probe".to_owned(),
             )?);
-            senders.push(sender(true));
+            senders.push(sender(Some(*conversation)));
         }
     }
     let (shared, handle) = (Arc::clone(shared), executor.handle().clone());
@@ -88,7 +88,8 @@ impl Sender {
     fn next_conversation(&mut self, shared: &Shared) -> Option<(usize, usize)> {
         let turns = std::iter::repeat_with(|| {
             self.turn += 1;
-            shared.population.conversation(self.load, self.turn - 1)
+            self.probe
+                .unwrap_or_else(|| shared.population.conversation(self.load, self.turn - 1))
         });
         let is_present = |(slot, _): &(usize, usize)| !shared.states[*slot].is_away.load(Ordering::Relaxed);
         turns.take(SKIPS_MAX).find(is_present)
@@ -98,7 +99,7 @@ impl Sender {
         let (author, inbox) = (shared.population.members[slot].user, &shared.population.inboxes[inbox]);
         let mut intent = shared.intent(slot, Class::Send, intended);
         let body = payload::encode_from(author, intent.id, shared.loads[self.load].size_bytes as usize);
-        intent.probe = self.is_probe;
+        intent.probe = self.probe.is_some();
         intent.subject = Subject::Item {
             group: false,
             item: intent.id,
