@@ -14,4 +14,4 @@ steps:
     heal_after: 1s
 expect:
   exit: 7
-  violates: [no-loss]
+  violates: [lost-acked]
