@@ -7,6 +7,7 @@ mod connections;
 mod mqtt;
 mod nats;
 mod postgres;
+mod queue;
 mod rabbitmq;
 mod serve;
 mod sessions;

@@ -28,7 +28,10 @@ use tonic::{
     transport::{Server, server::TcpIncoming},
 };
 
-use crate::system::{Failure, OWN_LOG, Sink, System};
+use crate::{
+    queue::{self, Queued},
+    system::{Failure, OWN_LOG, Sink, System},
+};
 
 /// Answers and messages that may wait for firedrill to read them.
 pub const BUFFER: usize = 4096;
@@ -43,6 +46,7 @@ pub async fn run<S: System>() -> Result<()> {
     let service = Service::<S> {
         configured: OnceLock::new(),
         consumed: Arc::default(),
+        messages: Arc::default(),
         set_ups: AtomicUsize::new(0),
     };
     listen(service).await
@@ -64,6 +68,8 @@ pub async fn listen(driver: impl Driver) -> Result<()> {
 struct Service<S> {
     configured: OnceLock<(Arc<S>, Vec<DriverNode>)>,
     consumed: Arc<AtomicU64>,
+    /// Set by Consume.
+    messages: Arc<OnceLock<mpsc::Sender<Queued<ConsumedMessage>>>>,
     /// The number of SetUp calls. Each uses the next node.
     set_ups: AtomicUsize,
 }
@@ -78,7 +84,7 @@ impl<S> Service<S> {
 #[async_trait]
 impl<S: System> Driver for Service<S> {
     type PerformStream = ReceiverStream<Result<PerformResponse, Status>>;
-    type ConsumeStream = ReceiverStream<Result<ConsumedMessage, Status>>;
+    type ConsumeStream = BoxStream<ConsumedMessage>;
     type ReadLogStream = BoxStream<StoredItem>;
     type ListenStream = BoxStream<ConnectionEvent>;
 
@@ -104,12 +110,19 @@ impl<S: System> Driver for Service<S> {
         request: Request<Streaming<PerformRequest>>,
     ) -> Result<Response<Self::PerformStream>, Status> {
         let system = Arc::clone(&self.configured()?.0);
+        let messages = Arc::clone(&self.messages);
         let mut requests = request.into_inner();
         let (sender, answers) = mpsc::channel(BUFFER);
         tokio::spawn(async move {
             while let Some(Ok(request)) = requests.next().await {
                 let (system, sender) = (Arc::clone(&system), sender.clone());
-                tokio::spawn(async move { sender.send(Ok(perform(&*system, request).await)).await.is_ok() });
+                let backlog = messages.get().filter(|_| request.kind() == Kind::Ping).cloned();
+                tokio::spawn(async move {
+                    if let Some(backlog) = backlog {
+                        queue::flush(&backlog).await;
+                    }
+                    sender.send(Ok(perform(&*system, request).await)).await.is_ok()
+                });
             }
         });
         Ok(Response::new(answers.into()))
@@ -119,6 +132,7 @@ impl<S: System> Driver for Service<S> {
         require(S::features().consumes)?;
         let (system, nodes) = self.configured()?.clone();
         let (sender, messages) = mpsc::channel(BUFFER);
+        self.messages.get_or_init(|| sender.clone());
         let count = Arc::clone(&self.consumed);
         tokio::spawn(async move {
             let sink = Sink { sender, count };
@@ -129,7 +143,7 @@ impl<S: System> Driver for Service<S> {
                 sleep(FAILOVER_PAUSE).await;
             }
         });
-        Ok(Response::new(messages.into()))
+        Ok(Response::new(queue::stream(messages)))
     }
 
     async fn listen(&self, _: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {

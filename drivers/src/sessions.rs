@@ -29,6 +29,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait, codegen::BoxStream};
 
 use crate::{
+    queue::{self, Queued},
     serve::{self, BUFFER, deadline, within},
     system::Failure,
 };
@@ -79,7 +80,7 @@ impl Ready {
 pub struct Inbox {
     connection: u64,
     paused: watch::Receiver<bool>,
-    events: mpsc::Sender<Result<ConnectionEvent, Status>>,
+    events: mpsc::Sender<Queued<ConnectionEvent>>,
 }
 
 impl Inbox {
@@ -94,7 +95,7 @@ impl Inbox {
             // The borrow delays a new pause until the message is on the stream.
             let paused = paused.borrow();
             if !*paused {
-                permit.send(Ok(ConnectionEvent {
+                permit.send(Queued::Event(ConnectionEvent {
                     connection: self.connection,
                     event: Some(Event::Message(message)),
                 }));
@@ -139,8 +140,9 @@ struct Connection {
 
 struct Connections<M> {
     system: M,
+    listening: AtomicBool,
     open: Mutex<HashMap<u64, Connection>>,
-    events: mpsc::Sender<Result<ConnectionEvent, Status>>,
+    events: mpsc::Sender<Queued<ConnectionEvent>>,
 }
 
 type Answer = BoxFuture<'static, Result<(), Failure>>;
@@ -157,6 +159,10 @@ impl<M: Messaging> Connections<M> {
     /// Starts an operation before it returns, so that those of one connection take effect in order.
     fn start(self: &Arc<Self>, request: PerformRequest) -> Answer {
         match request.kind() {
+            Kind::Ping if self.listening.load(Ordering::SeqCst) => {
+                let events = self.events.clone();
+                async move { queue::flush(&events).await }.map(Ok).boxed()
+            }
             Kind::Ping => ready(Ok(())).boxed(),
             Kind::Connect => self.connect(request),
             Kind::Send => self.send(request),
@@ -213,7 +219,7 @@ impl<M: Messaging> Connections<M> {
                 connection: id,
                 event: Some(Event::Closed(reason)),
             };
-            this.events.send(Ok(closed)).await.ok();
+            this.events.send(Queued::Event(closed)).await.ok();
             this.open().remove(&id);
         });
         open.insert(id, Connection { outbox, paused, task });
@@ -261,7 +267,7 @@ impl<M: Messaging> Connections<M> {
 pub struct Service<M> {
     connections: Arc<Connections<M>>,
     /// Events wait here until Listen is called.
-    events: Mutex<Option<mpsc::Receiver<Result<ConnectionEvent, Status>>>>,
+    events: Mutex<Option<mpsc::Receiver<Queued<ConnectionEvent>>>>,
     nodes: OnceLock<Vec<DriverNode>>,
     /// The number of SetUp calls. Each uses the next node.
     set_ups: AtomicUsize,
@@ -272,7 +278,12 @@ impl<M> Service<M> {
         let (events, receiver) = mpsc::channel(BUFFER);
         let open = Mutex::default();
         Self {
-            connections: Arc::new(Connections { system, open, events }),
+            connections: Arc::new(Connections {
+                system,
+                listening: AtomicBool::new(false),
+                open,
+                events,
+            }),
             events: Mutex::new(Some(receiver)),
             nodes: OnceLock::new(),
             set_ups: AtomicUsize::new(0),
@@ -283,7 +294,7 @@ impl<M> Service<M> {
 #[async_trait]
 impl<M: Messaging> Driver for Service<M> {
     type PerformStream = ReceiverStream<Result<PerformResponse, Status>>;
-    type ListenStream = ReceiverStream<Result<ConnectionEvent, Status>>;
+    type ListenStream = BoxStream<ConnectionEvent>;
     type ConsumeStream = BoxStream<ConsumedMessage>;
     type ReadLogStream = BoxStream<StoredItem>;
 
@@ -335,7 +346,8 @@ impl<M: Messaging> Driver for Service<M> {
     async fn listen(&self, _: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
         let events = self.events.lock().unwrap_or_else(PoisonError::into_inner).take();
         let events = events.ok_or_else(|| Status::failed_precondition("Listen was already called"))?;
-        Ok(Response::new(events.into()))
+        self.connections.listening.store(true, Ordering::SeqCst);
+        Ok(Response::new(queue::stream(events)))
     }
 
     async fn consume(&self, _: Request<ConsumeRequest>) -> Result<Response<Self::ConsumeStream>, Status> {
@@ -424,8 +436,8 @@ mod tests {
         pub async fn events(&mut self) -> Vec<Event> {
             let receiver = self.events.get_mut().unwrap().as_mut().unwrap();
             let mut events = Vec::new();
-            while let Ok(Some(event)) = timeout(Duration::from_secs(1), receiver.recv()).await {
-                events.extend(event.unwrap().event);
+            while let Ok(Some(Queued::Event(event))) = timeout(Duration::from_secs(1), receiver.recv()).await {
+                events.extend(event.event);
             }
             events
         }
@@ -505,6 +517,17 @@ mod tests {
         assert_eq!(service.start(Kind::Send, "a").await, failed("timeout before sending"));
         assert_eq!(service.start(Kind::Send, "never answers").await, unknown("timeout"));
         assert_eq!(service.events().await, []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_ping_waits_behind_the_events_once_firedrill_listens() {
+        let service = connected("has a backlog").await;
+        assert_eq!(service.start(Kind::Ping, "").await, Ok(()));
+        let events = service.listen(Request::new(ListenRequest {})).await.unwrap();
+        let mut ping = service.start(Kind::Ping, "");
+        assert!(timeout(Duration::from_secs(1), &mut ping).await.is_err());
+        tokio::spawn(events.into_inner().count());
+        assert_eq!(timeout(Duration::from_secs(1), ping).await, Ok(Ok(())));
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,7 +10,9 @@ use firedrill_proto::firedrill::v1::{
     ConsumedMessage, DriverFeatures, DriverNode, PerformRequest, ReplicaStatus, StoredItem,
 };
 use tokio::sync::mpsc;
-use tonic::{Status, async_trait};
+use tonic::async_trait;
+
+use crate::queue::Queued;
 
 /// The log for health checks and other writes of the driver's own. firedrill's log names have no `_`.
 ///
@@ -70,7 +72,7 @@ pub enum Failure {
 
 /// The stream of consumed messages to firedrill.
 pub struct Sink {
-    pub sender: mpsc::Sender<Result<ConsumedMessage, Status>>,
+    pub sender: mpsc::Sender<Queued<ConsumedMessage>>,
     pub count: Arc<AtomicU64>,
 }
 
@@ -80,7 +82,7 @@ impl Sink {
         if message.log != OWN_LOG {
             let permit = self.sender.reserve().await.context("firedrill stopped consuming")?;
             self.count.fetch_add(1, Ordering::SeqCst);
-            permit.send(Ok(message));
+            permit.send(Queued::Event(message));
         }
         Ok(())
     }
