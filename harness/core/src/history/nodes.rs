@@ -156,6 +156,8 @@ struct Node<'a> {
     /// The requests of the final window.
     last: VecDeque<Request<'a>>,
     last_error: Option<&'a str>,
+    /// The consecutive failed health checks at the end, counted from the last heal.
+    failed_checks: usize,
     /// The consecutive failures at the end of each [`Calm`], by its index.
     failures_before: BTreeMap<usize, usize>,
 }
@@ -182,6 +184,9 @@ impl<'a> Node<'a> {
             self.baseline.add(&request);
         }
         if request.sent >= windows.last_heal {
+            if request.health_check {
+                self.failed_checks = request.error.map_or(0, |_| self.failed_checks + 1);
+            }
             self.last.push_back(request);
             // At a low rate the window reaches further back.
             if self.last.len() > FAILURES_MIN && self.last[0].sent < windows.last_from {
@@ -241,6 +246,8 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
         let last = requests.last.make_contiguous();
         last.iter().for_each(|it| at_end.add(it));
         let down = baseline.error_rate() <= CLEAN_RATE_MAX && time_down(last) > history.stable_for().mul_f64(TOLERANCE);
+        // With sessions, a node may acknowledge many sends and deliver none. Only its health checks show that.
+        let down = down || (!system.sessions.is_empty() && requests.failed_checks >= FAILURES_MIN);
         let state = match (baseline.any_ok(), at_end.worse_than(baseline) || down) {
             _ if windows.is_none() => NodeState::NotChecked,
             (_, false) if at_end.any_ok() => NodeState::Serving,

@@ -511,6 +511,14 @@ async fn each_bug_fails_by_name() {
             "node-recovery",
             "cannot log in",
         ),
+        (
+            Bug::DropsAcrossNodes,
+            DIRECT,
+            PAUSE,
+            false,
+            "node-recovery",
+            "not delivered",
+        ),
         (Bug::Duplicates, DIRECT, PAUSE, false, "duplicate-delivered", "again"),
         (
             Bug::Leaks,
