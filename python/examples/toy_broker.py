@@ -110,7 +110,7 @@ async def main():
     for option in ("--name", "--listen", "--peer-listen"):
         parser.add_argument(option, required=True)
     parser.add_argument("--peers", required=True, help="NAME=IP:PORT for every node, joined by commas")
-    parser.add_argument("--bug", choices=BUGS, default="none", help="; ".join(f"{name}: {text}" for name, text in BUGS.items()))
+    parser.add_argument("--bug", choices=BUGS, default="none", help="; ".join(map(": ".join, BUGS.items())))
     args = parser.parse_args()
     peers = [address for name, address in (peer.split("=") for peer in args.peers.split(",")) if name != args.name]
     broker = Broker(args.name, peers, args.bug)

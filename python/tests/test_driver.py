@@ -118,8 +118,8 @@ def test_answers_pings_and_exits_while_an_operation_hangs(driver):
 def test_ping_waits_behind_a_backlog_of_deliveries():
     # More than gRPC buffers while nothing reads it.
     flood = "  for _ in range(int(connection.session.user)): await connection.deliver(bytes(1 << 20))"
-    source = subclass("async def send(self, *_): pass", "async def connect(self, connection):", flood, "  connection.ready()")
-    with started("-c", source) as driver:
+    connect = ("async def connect(self, connection):", flood, "  connection.ready()")
+    with started("-c", subclass("async def send(self, *_): pass", *connect)) as driver:
         events = driver.call("Listen", pb.ListenRequest())
         driver.connect(1, "0")
         assert next(events).closed
