@@ -109,7 +109,13 @@ impl MessagingWorkload {
         })?;
         // A single node gets all the load, whatever its health.
         let nodes = config.client.balancer().map(|it| it.names().len()).filter(|it| *it > 1);
-        let population = Population::new(&config.loads, nodes.unwrap_or(0), &config.streams);
+        let has_probe = config.loads.iter().any(|load| load.probe.is_some());
+        let probes = if has_probe {
+            members(&*config.client).len().max(1)
+        } else {
+            0
+        };
+        let population = Population::new(&config.loads, probes, nodes.unwrap_or(0), &config.streams);
         let timeout_ms = config.loads.iter().map(|load| load.op_timeout_ms).max();
         let shared = Shared {
             engine: Engine::new(
@@ -144,6 +150,12 @@ impl MessagingWorkload {
     }
 }
 
+/// Returns the indexes of the nodes that are members now. There are none if the client chooses the nodes.
+fn members(client: &dyn OpClient) -> Vec<usize> {
+    let present = |it: &Balancer| Vec::from_iter((0..it.names().len()).filter(|node| !it.health(*node).is_absent));
+    client.balancer().map(present).unwrap_or_default()
+}
+
 impl Shared {
     /// Returns the states of the loads' sessions.
     fn users(&self) -> &[SessionState] {
@@ -165,10 +177,8 @@ impl Shared {
         slots.filter(|slot| sessions.contains(&session_number(*slot))).collect()
     }
 
-    /// Returns the indexes of the nodes that are members now. There are none if the client chooses the nodes.
     fn nodes(&self) -> Vec<usize> {
-        let members = |it: &Balancer| Vec::from_iter((0..it.names().len()).filter(|node| !it.health(*node).is_absent));
-        self.client.balancer().map(members).unwrap_or_default()
+        members(&*self.client)
     }
 
     fn node_of(&self, slot: usize) -> Option<usize> {
@@ -211,10 +221,10 @@ impl Workload for MessagingWorkload {
         shared.sessions.set_up(&all).await.map_err(WorkloadError::Incomplete)?;
         let weak = Arc::downgrade(shared);
         let sink = move |connection, event: ConnectionEvent<'_>| {
-            weak.upgrade().is_none_or(|it| it.on_event(connection, event))
+            weak.upgrade().map_or(Ok(()), |it| it.on_event(connection, event))
         };
         shared.sessions.listen(Box::new(sink));
-        for slot in 0..all.len() {
+        for slot in 0..shared.population.monitors.end {
             self.sessions
                 .spawn_on(session::run(Arc::clone(shared), slot), self.listeners.handle());
         }
@@ -223,7 +233,7 @@ impl Workload for MessagingWorkload {
             if shared.connected() > most {
                 (most, since) = (shared.connected(), clock.now());
             } else if clock.now().since(since) > timeout {
-                return Err(WorkloadError::Incomplete(format!(
+                return Err(WorkloadError::TimedOut(format!(
                     "only {most} of {} sessions logged in, and no more within `start_timeout` ({timeout:?}): {}",
                     shared.users().len(),
                     waiting.ended.borrow().1
@@ -274,6 +284,10 @@ impl Workload for MessagingWorkload {
 
     fn pending(&self) -> u64 {
         self.shared.pending()
+    }
+
+    fn drains_unsteady(&self) -> bool {
+        true
     }
 
     /// Waits until all sessions are connected and have every message. If the system may lose messages, it is enough that
