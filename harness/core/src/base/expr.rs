@@ -264,6 +264,9 @@ fn selectors(cursor: &mut Cursor<'_>) -> Result<BTreeMap<String, String>, ExprEr
 
 /// Rejects a selection of clients that `metric` cannot honour.
 fn check_group(select: &BTreeMap<String, String>, metric: &MetricDef) -> Result<(), String> {
+    if metric.name == "lost" && select.contains_key("fault") {
+        return Err("loss is counted once for the whole run; remove the `fault` selector".to_owned());
+    }
     let mut keys = GROUP_SELECTORS.iter().filter(|key| select.contains_key(**key));
     match (keys.next(), keys.next()) {
         (Some(key), _) if !metric.is_per_group() => Err(format!(

@@ -231,13 +231,15 @@ fn fast_retries_keep_no_margin() {
 #[test]
 fn stall_within_the_normal_latency_is_the_worst_gap() {
     let history = edited(&dense(&[], false), |it| {
-        it.done = it.done.plus(Duration::from_millis(400));
-        if (at(12_000)..at(12_600)).contains(&it.done) {
-            it.done = at(12_600);
+        if (at(12_030)..at(12_045)).contains(&it.done) {
+            it.done = at(12_045);
         }
     });
     let system = &history.systems["main"];
     let found = analyze(&Sampler::with_limit(&history, system, 0), &groups(system));
     let gap = row(&found.rows, "run", "send", "all").worst_gap_ms;
-    assert!((595.0..605.0).contains(&gap.value().unwrap()), "{gap:?}");
+    assert!(
+        (14.0..18.0).contains(&gap.value().unwrap()) && gap.low() < Some(1.0),
+        "{gap:?}"
+    );
 }

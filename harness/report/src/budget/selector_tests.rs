@@ -51,6 +51,8 @@ fn two_systems() -> RunAnalysis {
         }
         events.push(event);
     }
+    let is_delivery_of_other = |it: &Event| matches!(it, Event::Delivered(it) if it.system == "other");
+    events.remove(events.iter().position(is_delivery_of_other).unwrap());
     let lost = SessionChange::Lost { reason: String::new() };
     for (ms, change) in [
         (11_100, lost),
@@ -91,7 +93,7 @@ fn every_metric_honours_or_rejects_every_selector() {
     {
         let class = match (metric.scope, metric.name) {
             (Scope::Operation, _) => OPERATION,
-            (_, "drained" | "time_to_full_recovery") => "deliver",
+            (_, "drained" | "time_to_full_recovery" | "lost") => "deliver",
             _ => "send",
         };
         let limit = match metric.unit {
@@ -113,7 +115,8 @@ fn every_metric_honours_or_rejects_every_selector() {
                 .ok()?;
             Some(evaluate_budget(&analysis.history, &analysis.recovery, &admin, &OnceCell::new(), &expr).actual)
         });
-        let may_reject = matches!(key, "zone" | "cohort") && !metric.is_per_group();
+        let may_reject =
+            matches!(key, "zone" | "cohort") && !metric.is_per_group() || (key, metric.name) == ("fault", "lost");
         if first == second && !(may_reject && first.is_none()) {
             ignored.push(format!("{} is {first:?} for any {key}", metric.name));
         }

@@ -101,10 +101,16 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
     if let Err(problem) = check_selection(scenario, expr) {
         findings.add(path, problem);
     }
-    let is_whole_run = !expr.select.contains_key("fault") && matches!(&*expr.class, "deliver" | "put");
-    findings.check(expr.metric.name != "lost" || is_whole_run, path, || {
-        "loss is counted once for the whole run; write `deliver.lost` or `put.lost`, without `fault`".to_owned()
-    });
+    findings.check(
+        expr.metric.name != "lost" || matches!(&*expr.class, "deliver" | "put"),
+        path,
+        || {
+            format!(
+                "`{}.lost` is never measured; use `deliver.lost` or `put.lost`",
+                expr.class
+            )
+        },
+    );
     let is_delivery_metric = matches!(expr.metric.name, "drained" | "time_to_full_recovery");
     findings.check(!is_delivery_metric || expr.class == "deliver", path, || {
         let name = expr.metric.name;
