@@ -1,0 +1,14 @@
+# See docs/systems/ejabberd.md.
+version: 2
+name: ejabberd-rolling-restart
+description: Each ejabberd node is restarted in turn behind a health gate, and its users log in elsewhere.
+seed: 1
+system: { preset: ejabberd }
+steps:
+  - at: 1s
+    rolling_restart:
+      batch: 33%
+      gate: { health: { require: ["send.success >= 99%"], for: 2s, timeout: 20s } }
+      timeout: 3m
+expect:
+  slo: ["deliver.lost < 50"]
