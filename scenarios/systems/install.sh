@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs NATS, RabbitMQ, PostgreSQL, Valkey, etcd and Mosquitto into PREFIX, from Debian and conda-forge.
+# Installs NATS, RabbitMQ, PostgreSQL, Valkey, etcd, ejabberd and Mosquitto into PREFIX, from Debian and conda-forge.
 # Add PREFIX/bin to PATH afterwards.
 # Usage: scenarios/systems/install.sh PREFIX
 # Needs Debian 12 or newer and micromamba, but not root. Changes nothing outside PREFIX except micromamba's cache.

@@ -231,6 +231,8 @@ fn fast_retries_keep_no_margin() {
 #[test]
 fn stall_within_the_normal_latency_is_the_worst_gap() {
     let history = edited(&dense(&[], false), |it| {
+        // Probes are never thinned, and would decide the gap.
+        it.probe = false;
         if (at(12_030)..at(12_045)).contains(&it.done) {
             it.done = at(12_045);
         }
