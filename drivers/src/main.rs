@@ -3,6 +3,7 @@
 //! `serve` implements `firedrill.v1.Driver` for any [`system::System`], and `sessions` for any
 //! [`sessions::Messaging`]. Each system is one module.
 
+mod access;
 mod connections;
 mod mqtt;
 mod nats;
@@ -28,9 +29,14 @@ async fn main() -> ExitCode {
         "nats" => serve::run::<nats::Nats>().await,
         "rabbitmq" => serve::run::<rabbitmq::RabbitMq>().await,
         "postgres" => serve::run::<postgres::Postgres>().await,
-        "xmpp" => sessions::run(xmpp::Xmpp).await,
+        "xmpp" => sessions::run(xmpp::Xmpp, xmpp::features()).await,
         _ if arguments.first().is_some_and(|name| name == "mqtt") => {
-            async { sessions::run(mqtt::Mqtt::new(&arguments[1..])?).await }.await
+            let serve = async {
+                let mqtt = mqtt::Mqtt::new(&arguments[1..])?;
+                let features = mqtt.features();
+                sessions::run(mqtt, features).await
+            };
+            serve.await
         }
         "--help" | "-h" => {
             println!("{USAGE}");

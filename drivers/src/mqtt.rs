@@ -11,17 +11,16 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use firedrill_proto::firedrill::v1::{ReceivedMessage, Session};
+use firedrill_proto::firedrill::v1::{DriverFeatures, ReceivedMessage, Session};
 use futures_util::{SinkExt, StreamExt};
 use rumqttc::v5::mqttbytes::{
     Error, QoS,
     v5::{
-        Codec, Connect, ConnectProperties, ConnectReturnCode, Filter, Packet, PingReq, PubAck, PubAckReason, Publish,
-        PublishProperties, Subscribe, SubscribeReasonCode,
+        Codec, Connect, ConnectProperties, ConnectReturnCode, Filter, Login, Packet, PingReq, PubAck, PubAckReason,
+        Publish, PublishProperties, Subscribe, SubscribeReasonCode,
     },
 };
 use tokio::{
-    net::TcpStream,
     sync::oneshot,
     time::{Instant, sleep_until, timeout},
 };
@@ -29,6 +28,7 @@ use tokio_util::codec::Framed;
 use tonic::async_trait;
 
 use crate::{
+    access::{self, Transport},
     serve::connect_failure,
     sessions::{Inbox, Link, Messaging, Outgoing},
     system::Failure,
@@ -63,10 +63,22 @@ impl Mqtt {
         Ok(Self { keepalive_seconds })
     }
 
+    pub fn features(&self) -> DriverFeatures {
+        DriverFeatures {
+            description: format!(
+                "MQTT 5 at QoS 1 with the codec of rumqttc 0.25, without reconnects or resends. The keepalive is {} s.",
+                self.keepalive_seconds
+            ),
+            sessions: true,
+            tls: true,
+            credentials: true,
+            ..DriverFeatures::default()
+        }
+    }
+
     /// Resumes the session, or creates it. A clean start would discard its messages.
     async fn log_in(&self, address: &str, session: &Session) -> Result<Connection, String> {
-        let stream = TcpStream::connect(address).await;
-        let stream = stream.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
+        let stream = access::connect(address).await;
         let stream = stream.map_err(|error| connect_failure(&error.into()))?;
         let codec = Codec {
             max_incoming_size: None,
@@ -89,7 +101,8 @@ impl Mqtt {
                 ..ConnectProperties::default()
             }),
         };
-        connection.write(Packet::Connect(connect, None, None)).await?;
+        let login = access::credentials().map(|it| Login::new(&it.username, &it.password));
+        connection.write(Packet::Connect(connect, None, login)).await?;
         let Packet::ConnAck(answer) = connection.read().await? else {
             return Err("unexpected packet".to_owned());
         };
@@ -108,13 +121,6 @@ impl Mqtt {
 
 #[async_trait]
 impl Messaging for Mqtt {
-    fn description(&self) -> String {
-        format!(
-            "MQTT 5 at QoS 1 with the codec of rumqttc 0.25, without reconnects or resends. The keepalive is {} s.",
-            self.keepalive_seconds
-        )
-    }
-
     async fn run(&self, address: &str, session: &Session, link: Link) -> Result<Infallible, String> {
         let (mut ready, inbox, mut outbox) = (Some(link.ready), link.inbox, link.outbox);
         let mut connection = self.log_in(address, session).await?;
@@ -186,7 +192,7 @@ async fn deliver_first(received: &mut VecDeque<(u16, ReceivedMessage)>, inbox: &
 }
 
 struct Connection {
-    socket: Framed<TcpStream, Codec>,
+    socket: Framed<Box<dyn Transport>, Codec>,
     keepalive: Duration,
     window: u16,
     /// The publishes without a PUBACK by packet id, and when each was sent.
@@ -259,19 +265,19 @@ fn reason(error: Error) -> String {
 mod tests {
     use firedrill_proto::firedrill::v1::{PerformRequest, connection_event::Event, perform_request::Kind};
     use rumqttc::v5::mqttbytes::v5::{ConnAck, SubAck};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::sessions::Service;
 
     /// The broker's end of a connection, and the driver.
-    struct Broker(Framed<TcpStream, Codec>, Service<Mqtt>);
+    struct Broker(Framed<TcpStream, Codec>, Service);
 
     impl Broker {
         /// Resumes a session that has one message waiting.
         async fn connected(keepalive: &str) -> Self {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let service = Service::new(Mqtt::new(&["--keepalive", keepalive].map(String::from)).unwrap());
+            let service = Service::of(Mqtt::new(&["--keepalive", keepalive].map(String::from)).unwrap());
             let connected = service.perform_one(PerformRequest {
                 address: listener.local_addr().unwrap().to_string(),
                 ..request(Kind::Connect)

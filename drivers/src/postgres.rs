@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use firedrill_proto::firedrill::v1::{replica_status::Role, *};
 use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
     sync::{OwnedSemaphorePermit, Semaphore},
     task::AbortHandle,
     time::{sleep, timeout},
@@ -24,6 +25,7 @@ use tokio_postgres::{
 use tonic::async_trait;
 
 use crate::{
+    access,
     connections::{ByAddress, Connection, Shared},
     system::{Failure, System, direct},
 };
@@ -35,6 +37,8 @@ const ABANDON_AFTER: Duration = Duration::from_secs(60);
 /// How often each node is asked whether it is the primary, and how long it may take to answer.
 const DISCOVERY_INTERVAL: Duration = Duration::from_millis(25);
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The message that asks for TLS: its length, and the code 80877103.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 
 const CREATE: &str = "
     CREATE TABLE IF NOT EXISTS firedrill (
@@ -83,8 +87,17 @@ impl Drop for Session {
 
 impl Connection for Arc<Session> {
     async fn open(address: &str) -> Result<Self> {
-        let config: Config = format!("postgresql://postgres@{address}/postgres").parse()?;
-        let (client, mut connection) = config.connect(NoTls).await?;
+        let mut config = Config::new();
+        config.dbname("postgres").user("postgres");
+        if let Some(account) = access::credentials() {
+            config.user(&account.username).password(&account.password);
+        }
+        let mut stream = access::connect_tcp(address).await?;
+        if access::tls().is_some() {
+            stream.write_all(&SSL_REQUEST).await?;
+            ensure!(stream.read_u8().await? == b'S', "the server does not offer TLS");
+        }
+        let (client, mut connection) = config.connect_raw(access::secure(stream).await?, NoTls).await?;
         let warned = Arc::new(AtomicBool::new(false));
         let set_warned = Arc::clone(&warned);
         // The connection yields a notice before it passes on the result that follows.
@@ -208,6 +221,8 @@ impl System for Postgres {
             reads: true,
             reports_status: true,
             sessions: false,
+            tls: true,
+            credentials: true,
         }
     }
 

@@ -16,7 +16,7 @@ use firedrill_proto::firedrill::v1::{
     perform_response::Outcome,
     *,
 };
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout, timeout_at},
@@ -29,7 +29,9 @@ use tonic::{
 };
 
 use crate::{
+    access,
     queue::{self, Queued},
+    sessions,
     system::{Failure, OWN_LOG, Sink, System},
 };
 
@@ -45,6 +47,7 @@ const FAILOVER_PAUSE: Duration = Duration::from_millis(50);
 pub async fn run<S: System>() -> Result<()> {
     let service = Service::<S> {
         configured: OnceLock::new(),
+        sessions: Arc::default(),
         consumed: Arc::default(),
         messages: Arc::default(),
         set_ups: AtomicUsize::new(0),
@@ -67,6 +70,8 @@ pub async fn listen(driver: impl Driver) -> Result<()> {
 
 struct Service<S> {
     configured: OnceLock<(Arc<S>, Vec<DriverNode>)>,
+    /// Set by Configure, if the system has sessions.
+    sessions: Arc<OnceLock<sessions::Service>>,
     consumed: Arc<AtomicU64>,
     /// Set by Consume.
     messages: Arc<OnceLock<mpsc::Sender<Queued<ConsumedMessage>>>>,
@@ -89,20 +94,30 @@ impl<S: System> Driver for Service<S> {
     type ListenStream = BoxStream<ConnectionEvent>;
 
     async fn configure(&self, request: Request<ConfigureRequest>) -> Result<Response<DriverFeatures>, Status> {
-        let nodes = request.into_inner().nodes;
+        access::configure(request.get_ref())?;
+        let nodes = request.get_ref().nodes.clone();
         if nodes.is_empty() {
             return Err(Status::invalid_argument("there are no nodes"));
         }
         let first = self.configured.set((Arc::new(S::new(nodes.clone())), nodes));
         first.map_err(|_| Status::failed_precondition("Configure was already called"))?;
+        if let Some(system) = self.configured()?.0.sessions() {
+            let sessions = self
+                .sessions
+                .get_or_init(|| sessions::Service::new(system, S::features()));
+            sessions.configure(request).await?;
+        }
         Ok(Response::new(S::features()))
     }
 
-    async fn set_up(&self, _: Request<SetUpRequest>) -> Result<Response<SetUpResponse>, Status> {
+    async fn set_up(&self, request: Request<SetUpRequest>) -> Result<Response<SetUpResponse>, Status> {
         let (system, nodes) = self.configured()?;
         let node = &nodes[self.set_ups.fetch_add(1, Ordering::Relaxed) % nodes.len()];
         within(CALL_TIMEOUT, system.set_up(&node.address)).await?;
-        Ok(Response::new(SetUpResponse {}))
+        match self.sessions.get().filter(|_| !request.get_ref().sessions.is_empty()) {
+            Some(sessions) => sessions.set_up(request).await,
+            None => Ok(Response::new(SetUpResponse {})),
+        }
     }
 
     async fn perform(
@@ -110,18 +125,24 @@ impl<S: System> Driver for Service<S> {
         request: Request<Streaming<PerformRequest>>,
     ) -> Result<Response<Self::PerformStream>, Status> {
         let system = Arc::clone(&self.configured()?.0);
-        let messages = Arc::clone(&self.messages);
+        let (messages, sessions) = (Arc::clone(&self.messages), Arc::clone(&self.sessions));
         let mut requests = request.into_inner();
         let (sender, answers) = mpsc::channel(BUFFER);
         tokio::spawn(async move {
             while let Some(Ok(request)) = requests.next().await {
                 let (system, sender) = (Arc::clone(&system), sender.clone());
                 let backlog = messages.get().filter(|_| request.kind() == Kind::Ping).cloned();
+                // The sessions answer a ping too, once their own events are written.
+                let is_for_logs = matches!(request.kind(), Kind::Put | Kind::Request);
+                let started = match sessions.get().filter(|_| !is_for_logs) {
+                    Some(sessions) => sessions.start(request).left_future(),
+                    None => async move { perform(&*system, request).await }.right_future(),
+                };
                 tokio::spawn(async move {
                     if let Some(backlog) = backlog {
                         queue::flush(&backlog).await;
                     }
-                    sender.send(Ok(perform(&*system, request).await)).await.is_ok()
+                    sender.send(Ok(started.await)).await.is_ok()
                 });
             }
         });
@@ -146,8 +167,8 @@ impl<S: System> Driver for Service<S> {
         Ok(Response::new(queue::stream(messages)))
     }
 
-    async fn listen(&self, _: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
-        Err(missing_feature())
+    async fn listen(&self, request: Request<ListenRequest>) -> Result<Response<Self::ListenStream>, Status> {
+        self.sessions.get().ok_or_else(missing_feature)?.listen(request).await
     }
 
     async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {
@@ -246,6 +267,7 @@ pub fn connect_failure(error: &anyhow::Error) -> String {
     let cause = error.chain().find_map(|cause| cause.downcast_ref::<io::Error>());
     match cause.map(io::Error::kind) {
         Some(kind @ (io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset)) => kind.to_string(),
+        Some(io::ErrorKind::InvalidData) if access::tls().is_some() => format!("TLS: {}", error.root_cause()),
         _ => "cannot connect".to_owned(),
     }
 }

@@ -29,6 +29,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait, codegen::BoxStream};
 
 use crate::{
+    access,
     queue::{self, Queued},
     serve::{self, BUFFER, deadline, within},
     system::Failure,
@@ -42,9 +43,6 @@ const OUTBOX: usize = 1024;
 /// A system under test that takes a `send` load. Any call may be cancelled.
 #[async_trait]
 pub trait Messaging: Send + Sync + 'static {
-    /// See `DriverFeatures.description`.
-    fn description(&self) -> String;
-
     /// Returns an error if the system can never serve this session.
     fn check(&self, _session: &Session) -> Result<()> {
         Ok(())
@@ -57,7 +55,7 @@ pub trait Messaging: Send + Sync + 'static {
 
     /// Runs one connection until it ends, and returns a short reason without ids or addresses.
     ///
-    /// It must not spawn tasks, because dropping it has to close the socket.
+    /// Dropping it must close the socket.
     async fn run(&self, address: &str, session: &Session, link: Link) -> Result<Infallible, String>;
 }
 
@@ -122,14 +120,16 @@ impl Outbox {
 pub struct Outgoing {
     /// The recipient's `Session.inbox`.
     pub to: String,
+    /// The same for all attempts of a message.
+    pub item: u64,
     pub body: Vec<u8>,
     /// Takes the system's answer. If dropped, the outcome is unknown. It is closed once the send has timed out.
     pub answer: oneshot::Sender<Result<(), Failure>>,
 }
 
 /// Prints the address, and serves until standard input ends.
-pub async fn run(system: impl Messaging) -> Result<()> {
-    serve::listen(Service::new(system)).await
+pub async fn run(system: impl Messaging, features: DriverFeatures) -> Result<()> {
+    serve::listen(Service::new(Box::new(system), features)).await
 }
 
 struct Connection {
@@ -138,8 +138,8 @@ struct Connection {
     task: JoinHandle<()>,
 }
 
-struct Connections<M> {
-    system: M,
+struct Connections {
+    system: Box<dyn Messaging>,
     listening: AtomicBool,
     open: Mutex<HashMap<u64, Connection>>,
     events: mpsc::Sender<Queued<ConnectionEvent>>,
@@ -151,12 +151,11 @@ fn failed(reason: &str) -> Result<(), Failure> {
     Err(Failure::Failed(reason.to_owned()))
 }
 
-impl<M: Messaging> Connections<M> {
+impl Connections {
     fn open(&self) -> MutexGuard<'_, HashMap<u64, Connection>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts an operation before it returns, so that those of one connection take effect in order.
     fn start(self: &Arc<Self>, request: PerformRequest) -> Answer {
         match request.kind() {
             Kind::Ping if self.listening.load(Ordering::SeqCst) => {
@@ -241,10 +240,10 @@ impl<M: Messaging> Connections<M> {
     fn send(&self, request: PerformRequest) -> Answer {
         let deadline = deadline(&request);
         let (answer, answered) = oneshot::channel();
-        let (to, body) = (request.log, request.body);
+        let (to, item, body) = (request.log, request.item, request.body);
         // Set by the connection when it takes the message, or below to withdraw it, whichever comes first.
         let claimed = Arc::new(AtomicBool::new(false));
-        let queued = (Outgoing { to, body, answer }, Arc::clone(&claimed));
+        let queued = (Outgoing { to, item, body, answer }, Arc::clone(&claimed));
         if let Some(connection) = self.open().get(&request.connection)
             && let Err(mpsc::error::TrySendError::Full(_)) = connection.outbox.try_send(queued)
         {
@@ -264,8 +263,9 @@ impl<M: Messaging> Connections<M> {
     }
 }
 
-pub struct Service<M> {
-    connections: Arc<Connections<M>>,
+pub struct Service {
+    features: DriverFeatures,
+    connections: Arc<Connections>,
     /// Events wait here until Listen is called.
     events: Mutex<Option<mpsc::Receiver<Queued<ConnectionEvent>>>>,
     nodes: OnceLock<Vec<DriverNode>>,
@@ -273,11 +273,18 @@ pub struct Service<M> {
     set_ups: AtomicUsize,
 }
 
-impl<M> Service<M> {
-    pub fn new(system: M) -> Self {
+impl Service {
+    /// Starts an operation before it returns, so that those of one connection take effect in order.
+    pub fn start(&self, request: PerformRequest) -> impl Future<Output = PerformResponse> + use<> {
+        let id = request.id;
+        self.connections.start(request).map(move |result| response(id, result))
+    }
+
+    pub fn new(system: Box<dyn Messaging>, features: DriverFeatures) -> Self {
         let (events, receiver) = mpsc::channel(BUFFER);
         let open = Mutex::default();
         Self {
+            features,
             connections: Arc::new(Connections {
                 system,
                 listening: AtomicBool::new(false),
@@ -292,24 +299,21 @@ impl<M> Service<M> {
 }
 
 #[async_trait]
-impl<M: Messaging> Driver for Service<M> {
+impl Driver for Service {
     type PerformStream = ReceiverStream<Result<PerformResponse, Status>>;
     type ListenStream = BoxStream<ConnectionEvent>;
     type ConsumeStream = BoxStream<ConsumedMessage>;
     type ReadLogStream = BoxStream<StoredItem>;
 
     async fn configure(&self, request: Request<ConfigureRequest>) -> Result<Response<DriverFeatures>, Status> {
+        access::configure(request.get_ref())?;
         let nodes = request.into_inner().nodes;
         if nodes.is_empty() {
             return Err(Status::invalid_argument("there are no nodes"));
         }
         let first = self.nodes.set(nodes);
         first.map_err(|_| Status::failed_precondition("Configure was already called"))?;
-        Ok(Response::new(DriverFeatures {
-            description: self.connections.system.description(),
-            sessions: true,
-            ..DriverFeatures::default()
-        }))
+        Ok(Response::new(self.features.clone()))
     }
 
     async fn set_up(&self, request: Request<SetUpRequest>) -> Result<Response<SetUpResponse>, Status> {
@@ -395,10 +399,6 @@ mod tests {
 
     #[async_trait]
     impl Messaging for Fake {
-        fn description(&self) -> String {
-            String::new()
-        }
-
         async fn run(&self, address: &str, _: &Session, mut link: Link) -> Result<Infallible, String> {
             let _socket = Arc::clone(&self.0);
             match address {
@@ -412,7 +412,7 @@ mod tests {
                 sleep(Duration::from_millis(150)).await;
             }
             loop {
-                let Outgoing { to, body, answer } = link.outbox.next().await;
+                let Outgoing { to, body, answer, .. } = link.outbox.next().await;
                 match to.as_str() {
                     "closes" => return Err("reset".to_owned()),
                     "never answers" => pending().await,
@@ -428,7 +428,11 @@ mod tests {
         ReceivedMessage { body, sender }
     }
 
-    impl<M: Messaging> Service<M> {
+    impl Service {
+        pub fn of(system: impl Messaging) -> Self {
+            Self::new(Box::new(system), DriverFeatures::default())
+        }
+
         pub fn perform_one(&self, request: PerformRequest) -> Answer {
             self.connections.start(request)
         }
@@ -443,9 +447,9 @@ mod tests {
         }
     }
 
-    impl Service<Fake> {
+    impl Service {
         /// `text` is the address, the recipient and the body.
-        fn start(&self, kind: Kind, text: &str) -> Answer {
+        fn begin(&self, kind: Kind, text: &str) -> Answer {
             self.perform_one(PerformRequest {
                 kind: kind.into(),
                 address: text.into(),
@@ -456,15 +460,11 @@ mod tests {
                 ..PerformRequest::default()
             })
         }
-
-        fn sockets(&self) -> usize {
-            Arc::strong_count(&self.connections.system.0) - 1
-        }
     }
 
-    async fn connected(address: &str) -> Service<Fake> {
-        let service = Service::new(Fake::default());
-        assert_eq!(service.start(Kind::Connect, address).await, Ok(()));
+    async fn connected(address: &str) -> Service {
+        let service = Service::of(Fake::default());
+        assert_eq!(service.begin(Kind::Connect, address).await, Ok(()));
         service
     }
 
@@ -475,11 +475,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_failed_connect_is_answered_in_time_and_leaves_nothing_open() {
         for (address, reason) in [("refuses", "refused"), ("never accepts", "timeout")] {
-            let mut service = Service::new(Fake::default());
+            let sockets = Arc::new(());
+            let mut service = Service::of(Fake(Arc::clone(&sockets)));
             let start = Instant::now();
-            assert_eq!(service.start(Kind::Connect, address).await, failed(reason));
+            assert_eq!(service.begin(Kind::Connect, address).await, failed(reason));
             assert!(start.elapsed() < Duration::from_millis(100));
-            assert_eq!((service.sockets(), service.connections.open().len()), (0, 0));
+            assert_eq!(
+                (Arc::strong_count(&sockets) - 2, service.connections.open().len()),
+                (0, 0)
+            );
             assert_eq!(service.events().await, []);
         }
     }
@@ -487,14 +491,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_disconnect_closes_the_socket_without_an_event() {
         for (address, answer) in [("accepts", Ok(())), ("never accepts", failed("disconnected"))] {
-            let mut service = Service::new(Fake::default());
-            let connect = service.start(Kind::Connect, address);
+            let sockets = Arc::new(());
+            let mut service = Service::of(Fake(Arc::clone(&sockets)));
+            let connect = service.begin(Kind::Connect, address);
             sleep(Duration::from_millis(10)).await;
-            assert_eq!(service.sockets(), 1);
-            assert_eq!(service.start(Kind::Disconnect, "").await, Ok(()));
-            assert_eq!(service.sockets(), 0);
+            assert_eq!(Arc::strong_count(&sockets) - 2, 1);
+            assert_eq!(service.begin(Kind::Disconnect, "").await, Ok(()));
+            assert_eq!(Arc::strong_count(&sockets) - 2, 0);
             assert_eq!(connect.await, answer);
-            assert_eq!(service.start(Kind::Send, "a").await, failed("not connected"));
+            assert_eq!(service.begin(Kind::Send, "a").await, failed("not connected"));
             assert_eq!(service.events().await, []);
         }
     }
@@ -502,7 +507,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn messages_come_in_order_and_before_the_end() {
         let mut service = connected("has a backlog").await;
-        let [a, closes, b] = ["a", "closes", "b"].map(|to| service.start(Kind::Send, to));
+        let [a, closes, b] = ["a", "closes", "b"].map(|to| service.begin(Kind::Send, to));
         assert_eq!(b.await, failed("not connected"));
         assert_eq!(closes.await, unknown("connection lost"));
         assert_eq!(a.await, Ok(()));
@@ -514,17 +519,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_send_that_times_out_fails_only_if_it_will_never_be_sent() {
         let mut service = connected("is slow").await;
-        assert_eq!(service.start(Kind::Send, "a").await, failed("timeout before sending"));
-        assert_eq!(service.start(Kind::Send, "never answers").await, unknown("timeout"));
+        assert_eq!(service.begin(Kind::Send, "a").await, failed("timeout before sending"));
+        assert_eq!(service.begin(Kind::Send, "never answers").await, unknown("timeout"));
         assert_eq!(service.events().await, []);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_ping_waits_behind_the_events_once_firedrill_listens() {
         let service = connected("has a backlog").await;
-        assert_eq!(service.start(Kind::Ping, "").await, Ok(()));
+        assert_eq!(service.begin(Kind::Ping, "").await, Ok(()));
         let events = service.listen(Request::new(ListenRequest {})).await.unwrap();
-        let mut ping = service.start(Kind::Ping, "");
+        let mut ping = service.begin(Kind::Ping, "");
         assert!(timeout(Duration::from_secs(1), &mut ping).await.is_err());
         tokio::spawn(events.into_inner().count());
         assert_eq!(timeout(Duration::from_secs(1), ping).await, Ok(Ok(())));
@@ -533,10 +538,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pause_holds_messages_back() {
         let mut service = connected("accepts").await;
-        assert_eq!(service.start(Kind::Pause, "").await, Ok(()));
-        assert_eq!(service.start(Kind::Send, "a").await, Ok(()));
+        assert_eq!(service.begin(Kind::Pause, "").await, Ok(()));
+        assert_eq!(service.begin(Kind::Send, "a").await, Ok(()));
         assert_eq!(service.events().await, []);
-        assert_eq!(service.start(Kind::Resume, "").await, Ok(()));
+        assert_eq!(service.begin(Kind::Resume, "").await, Ok(()));
         assert_eq!(service.events().await, [Event::Message(message("a"))]);
     }
 }

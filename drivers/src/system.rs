@@ -12,7 +12,7 @@ use firedrill_proto::firedrill::v1::{
 use tokio::sync::mpsc;
 use tonic::async_trait;
 
-use crate::queue::Queued;
+use crate::{queue::Queued, sessions::Messaging};
 
 /// The log for health checks and other writes of the driver's own. firedrill's log names have no `_`.
 ///
@@ -29,6 +29,11 @@ pub trait System: Send + Sync + 'static {
     fn new(nodes: Vec<DriverNode>) -> Self;
 
     fn features() -> DriverFeatures;
+
+    /// Returns the sessions for a `send` load, if the features include `sessions`. They are set up after the system.
+    fn sessions(&self) -> Option<Box<dyn Messaging>> {
+        None
+    }
 
     /// Creates the stream, queue or table through the node at `address`. Succeeds if it already exists.
     async fn set_up(&self, address: &str) -> Result<()>;

@@ -11,10 +11,10 @@ use std::{
 
 use anyhow::{Result, anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use firedrill_proto::firedrill::v1::{DriverNode, ReceivedMessage, Session};
+use firedrill_proto::firedrill::v1::{DriverFeatures, DriverNode, ReceivedMessage, Session};
 use futures_util::{SinkExt, StreamExt};
 use sasl::common::Credentials;
-use tokio::{io::BufReader, net::TcpStream, sync::oneshot, time::timeout};
+use tokio::{io::BufReader, sync::oneshot, time::timeout};
 use tokio_xmpp::{
     Stanza,
     jid::Jid,
@@ -36,6 +36,8 @@ use tokio_xmpp::{
 use tonic::async_trait;
 
 use crate::{
+    access::{self, Transport},
+    serve::connect_failure,
     sessions::{Link, Messaging, Outgoing},
     system::Failure,
 };
@@ -56,12 +58,18 @@ const BACKLOG: usize = 10_000;
 
 pub struct Xmpp;
 
+/// It takes no credentials, because it registers an account for each user.
+pub fn features() -> DriverFeatures {
+    DriverFeatures {
+        description: "tokio-xmpp 6, with stream management but without resumption".to_owned(),
+        sessions: true,
+        tls: true,
+        ..DriverFeatures::default()
+    }
+}
+
 #[async_trait]
 impl Messaging for Xmpp {
-    fn description(&self) -> String {
-        "tokio-xmpp 6, with stream management but without resumption".to_owned()
-    }
-
     fn check(&self, session: &Session) -> Result<()> {
         ensure!(
             session.inbox == session.user,
@@ -119,7 +127,7 @@ impl Messaging for Xmpp {
                     delivered?;
                     received[0] = Received::Handled;
                 }
-                Outgoing { to, body, answer } = outbox.next(), if sent.waiting.len() < BACKLOG => {
+                Outgoing { to, body, answer, .. } = outbox.next(), if sent.waiting.len() < BACKLOG => {
                     let mut message = Message::chat(jid(&to)?).with_body(Lang::new(), BASE64_STANDARD.encode(body));
                     message.id = Some(Id(sent.push(answer).to_string()));
                     let request = XmppStreamElement::SM(Nonza::Req(sm::R));
@@ -255,7 +263,7 @@ async fn log_in(address: &str, user: &str) -> Result<Stream, String> {
     Ok(stream)
 }
 
-type Socket = BufReader<TcpStream>;
+type Socket = BufReader<Box<dyn Transport>>;
 
 /// An XML stream whose errors are short reasons.
 struct Stream(XmppStream<Socket>);
@@ -263,8 +271,8 @@ struct Stream(XmppStream<Socket>);
 impl Stream {
     /// Also returns the SASL mechanisms on offer.
     async fn open(address: &str) -> Result<(Self, BTreeSet<String>), String> {
-        let socket = TcpStream::connect(address).await.map_err(io_reason)?;
-        socket.set_nodelay(true).map_err(io_reason)?;
+        let socket = access::connect(address).await;
+        let socket = socket.map_err(|error| connect_failure(&error.into()))?;
         Self::start(initiate_stream(BufReader::new(socket), ns::JABBER_CLIENT, header(), TIMEOUTS).await).await
     }
 
@@ -347,7 +355,7 @@ mod tests {
     use firedrill_proto::firedrill::v1::{PerformRequest, connection_event::Event, perform_request::Kind};
     use tokio::{
         io::{AsyncReadExt, AsyncWriteExt},
-        net::TcpListener,
+        net::{TcpListener, TcpStream},
     };
 
     use super::*;
@@ -370,7 +378,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_is_ready_at_its_presence_and_acknowledges_only_what_it_passed_on() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut service = Service::new(Xmpp);
+        let mut service = Service::of(Xmpp);
         let request = |kind: Kind| PerformRequest {
             kind: kind.into(),
             address: listener.local_addr().unwrap().to_string(),

@@ -6,7 +6,7 @@ kind of system; see docs/drivers.md.
 
 from .cluster import Cluster, Fault
 from .controller import Controller
-from .driver import Connection, Driver, Node, Operation, Session, Status
+from .driver import Connection, Credentials, Driver, Node, Operation, Session, Status, Tls
 from .errors import ControllerError, Error, Failed, Inconclusive, NeverRecovered, Rejected
 from .results import Recovery, Time
 
@@ -15,6 +15,7 @@ __all__ = [
     "Connection",
     "Controller",
     "ControllerError",
+    "Credentials",
     "Driver",
     "Error",
     "Failed",
@@ -28,4 +29,5 @@ __all__ = [
     "Session",
     "Status",
     "Time",
+    "Tls",
 ]

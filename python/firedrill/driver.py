@@ -6,11 +6,12 @@ import errno
 import os
 import re
 import resource
+import ssl
 import sys
 import threading
 import traceback
 import warnings
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import grpc
 
@@ -39,6 +40,22 @@ class Node:
     port: int
     direct: dict  # Bypasses network faults. Use it in `status`.
     advertised: dict  # As the other nodes know it.
+
+
+@dataclass(frozen=True)
+class Credentials:
+    """The account to log in with."""
+
+    username: str
+    password: str = field(repr=False)
+
+
+@dataclass(frozen=True)
+class Tls:
+    """`context` trusts the scenario's certificates. Each node's certificate must be valid for `server_name`."""
+
+    context: ssl.SSLContext
+    server_name: str
 
 
 @dataclass(frozen=True)
@@ -132,8 +149,13 @@ class Driver:
     routes = False
     #: Whether a put or send that is repeated with the same `item` takes effect at most once.
     idempotent = False
+    #: Whether the driver applies `credentials`, and `tls`. Otherwise a scenario that sets them is refused.
+    accepts_credentials = accepts_tls = False
     #: Each `Node` by name, from `start` on.
     nodes: dict
+    #: What the scenario sets, from `start` on.
+    credentials: Credentials | None = None
+    tls: Tls | None = None
 
     def run(self):
         """Serves firedrill, and exits the process when standard input ends."""
@@ -265,6 +287,10 @@ class _Service(driver_pb2_grpc.DriverServicer):
             host, port = node.address.rsplit(":", 1)
             driver.nodes[node.name] = Node(node.name, host.strip("[]"), int(port), dict(node.direct), dict(node.advertised))
         try:
+            if request.HasField("credentials"):
+                driver.credentials = Credentials(request.credentials.username, request.credentials.password)
+            if request.HasField("tls"):
+                driver.tls = Tls(ssl.create_default_context(cadata=request.tls.trusted_pem or None), request.tls.server_name)
             if self.has("start"):
                 await driver.start()
             return pb.DriverFeatures(
@@ -275,6 +301,8 @@ class _Service(driver_pb2_grpc.DriverServicer):
                 reads=self.has("read"),
                 reports_status=self.has("status"),
                 sessions=self.has("connect"),
+                tls=driver.accepts_tls,
+                credentials=driver.accepts_credentials,
             )
         except Exception as error:
             _crash(error)

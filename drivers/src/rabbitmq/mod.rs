@@ -1,6 +1,7 @@
 //! RabbitMQ: one quorum queue for all logs, with publisher confirms and one consumer that acknowledges manually.
 
 mod roles;
+mod subscribers;
 
 use std::{
     sync::{
@@ -17,6 +18,7 @@ use lapin::{
     BasicProperties, Channel, Confirmation, ConnectionProperties, Consumer,
     options::{BasicPublishOptions, QueueDeclareOptions},
     types::{AMQPValue, FieldTable},
+    uri::{AMQPUri, AMQPUserInfo},
 };
 use tokio::{
     sync::watch,
@@ -26,7 +28,9 @@ use tonic::async_trait;
 
 use self::roles::{Counters, Group};
 use crate::{
+    access,
     connections::{ByAddress, Connection, Shared, http_get},
+    sessions::Messaging,
     system::{Failure, OWN_LOG, Sink, System, direct},
 };
 
@@ -58,7 +62,12 @@ pub struct RabbitMq {
 /// Opens a connection with one channel. It stays open until both are dropped.
 async fn open_channel(address: &str) -> Result<(lapin::Connection, Channel)> {
     let uri = format!("amqp://{address}/%2f?heartbeat={HEARTBEAT_SECONDS}");
-    let connection = lapin::Connection::connect(&uri, ConnectionProperties::default()).await?;
+    let mut uri: AMQPUri = uri.parse().map_err(anyhow::Error::msg)?;
+    if let Some(account) = access::credentials() {
+        let (username, password) = (account.username.clone(), account.password.clone());
+        uri.authority.userinfo = AMQPUserInfo { username, password };
+    }
+    let connection = lapin::Connection::connect_uri(uri, ConnectionProperties::default()).await?;
     let channel = connection.create_channel().await?;
     Ok((connection, channel))
 }
@@ -103,6 +112,30 @@ impl Publisher {
         self.confirmed.store(true, Ordering::Relaxed);
         Ok(confirmation)
     }
+}
+
+/// Declares a quorum queue with a replica on every running node. The default is three.
+async fn declare_queue(channel: &Channel, name: &str, node_count: usize) -> Result<()> {
+    let mut arguments = FieldTable::default();
+    arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
+    // By default a message is dropped after 20 redeliveries, which the consumer's own failovers could cause.
+    arguments.insert("x-delivery-limit".into(), AMQPValue::LongInt(i32::MAX));
+    let group_size = AMQPValue::LongInt(node_count.try_into()?);
+    arguments.insert("x-quorum-initial-group-size".into(), group_size);
+    let durable = QueueDeclareOptions::durable();
+    channel.queue_declare(name.into(), durable, arguments).await?;
+    Ok(())
+}
+
+fn confirmed(confirmation: lapin::Result<Confirmation>) -> Result<(), Failure> {
+    let reason = match confirmation {
+        Ok(Confirmation::Ack(None)) => return Ok(()),
+        // lapin gives a returned message to the next confirmation, which may be that of another publish.
+        Ok(Confirmation::Ack(Some(_))) => "returned as unroutable",
+        Ok(_) => "not confirmed",
+        Err(_) => "connection lost",
+    };
+    Err(Failure::Unknown(reason.to_owned()))
 }
 
 /// Fails unless the queue has exactly one consumer. A broker that cannot reach the queue's leader reports none.
@@ -183,22 +216,20 @@ impl System for RabbitMq {
             consumes: true,
             reads: false,
             reports_status: true,
-            sessions: false,
+            sessions: true,
+            tls: false,
+            credentials: true,
         }
     }
 
+    fn sessions(&self) -> Option<Box<dyn Messaging>> {
+        let node_count = self.node_count;
+        Some(Box::new(subscribers::Subscribers { node_count }))
+    }
+
     async fn set_up(&self, address: &str) -> Result<()> {
-        let mut arguments = FieldTable::default();
-        arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-        // By default a message is dropped after 20 redeliveries, which the consumer's own failovers could cause.
-        arguments.insert("x-delivery-limit".into(), AMQPValue::LongInt(i32::MAX));
-        // A replica on every running node. The default is three.
-        let group_size = AMQPValue::LongInt(self.node_count.try_into()?);
-        arguments.insert("x-quorum-initial-group-size".into(), group_size);
         let (_, channel) = open_channel(address).await?;
-        let durable = QueueDeclareOptions::durable();
-        channel.queue_declare(QUEUE.into(), durable, arguments).await?;
-        Ok(())
+        declare_queue(&channel, QUEUE, self.node_count).await
     }
 
     async fn connect(&self, address: &str) -> Result<Publisher> {
@@ -206,14 +237,7 @@ impl System for RabbitMq {
     }
 
     async fn put(&self, publisher: Publisher, put: PerformRequest) -> Result<Option<u64>, Failure> {
-        let reason = match publisher.publish(&put.log, &put.body).await {
-            Ok(Confirmation::Ack(None)) => return Ok(None),
-            // lapin gives a returned message to the next confirmation, which may be that of another publish.
-            Ok(Confirmation::Ack(Some(_))) => "returned as unroutable",
-            Ok(_) => "not confirmed",
-            Err(_) => "connection lost",
-        };
-        Err(Failure::Unknown(reason.to_owned()))
+        confirmed(publisher.publish(&put.log, &put.body).await).map(|()| None)
     }
 
     async fn consume(&self, address: &str, sink: &Sink) -> Result<()> {

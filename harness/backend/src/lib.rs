@@ -54,6 +54,7 @@ pub use interfaces::{Commands, ExistingContainers, FuseDisks, Limits, Pids};
 pub use isolation::{Egress, IsolationSpec};
 pub use link::SLICES_PER_S;
 pub use link::{Direction, Endpoint, HalfProbe, LinkId, LinkRule, Plane, ProbeResult};
+pub use namespace::ClientNamespace;
 pub use network::{Links, MixedLinks, Network};
 pub use node::{
     Image, NodeLimits, NodeSignal, NodeSpec, Ready, ReadyCheck, START_TIMEOUT, SignalEvidence, Started, StopPolicy,

@@ -3,13 +3,17 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
+    path::Path,
     time::Duration,
 };
 
 use async_trait::async_trait;
 use firedrill_core::base::Nanos;
 
-use crate::{BackendError, Direction, IsolationSpec, LinkId, LinkRule, Plane, ProbeResult, Traffic, link_net::LinkNet};
+use crate::{
+    BackendError, ClientNamespace, Direction, IsolationSpec, LinkId, LinkRule, Plane, ProbeResult, Traffic,
+    link_net::LinkNet,
+};
 
 /// Gives nodes their addresses, and opens the links between them.
 #[async_trait]
@@ -27,6 +31,14 @@ pub trait Network: Send + Sync {
     /// Returns a node's own IP address, if it differs from that of its reserved addresses.
     fn node_ip(&self, _node: &str) -> Option<IpAddr> {
         None
+    }
+
+    /// Returns the network namespace of a group of clients, if it has one. Its hosts file is written to `hosts`.
+    ///
+    /// # Errors
+    /// Fails if the group does not exist or the file cannot be written.
+    fn client_namespace(&self, _group: &str, _hosts: &Path) -> Result<Option<ClientNamespace>, BackendError> {
+        Ok(None)
     }
 
     /// Returns an address at which the host reaches a node's listen `address`, unaffected by network faults.

@@ -55,13 +55,16 @@ impl PidFd {
 /// Makes the kernel drop the queued data of a process's sockets when it dies. By default the kernel goes on sending it,
 /// which a machine without power cannot.
 pub(crate) fn discard_unsent_data_on_exit(pid: u32) {
-    let Some(Ok(process)) = Pid::from_raw(pid.cast_signed()).map(|pid| pidfd_open(pid, PidfdFlags::empty())) else {
-        return;
-    };
-    for (descriptor, _) in crate::procfs::sockets_of(pid) {
-        // The process may have closed it meanwhile.
-        if let Ok(socket) = pidfd_getfd(&process, descriptor, PidfdGetfdFlags::empty()) {
-            let _ = socket2::SockRef::from(&socket).set_linger(Some(Duration::ZERO));
-        }
+    for socket in copy_sockets(pid) {
+        let _ = socket.set_linger(Some(Duration::ZERO));
     }
+}
+
+/// Returns a copy of each socket that a process has open, one at a time. Skips those that it closes meanwhile.
+pub(crate) fn copy_sockets(pid: u32) -> impl Iterator<Item = socket2::Socket> {
+    let process = Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
+    crate::procfs::sockets_of(pid).filter_map(move |(descriptor, _)| {
+        let copy = pidfd_getfd(process.as_ref()?, descriptor, PidfdGetfdFlags::empty());
+        copy.ok().map(socket2::Socket::from)
+    })
 }

@@ -92,7 +92,8 @@ async fn measure(bench: &Bench) -> Result<()> {
         name: "n1".to_owned(),
         ..DriverNode::default()
     };
-    let driver = Driver::start(&command, vec![node], &bench.dir.path().join("driver.log")).await?;
+    let log = bench.dir.path().join("driver.log");
+    let driver = Driver::start(&command, vec![node], &log, &Default::default(), None).await?;
     let through_driver = Arc::new(driver).client(ClientSettings {
         timeout: Duration::from_secs(5),
         set_up_timeout: Duration::ZERO,

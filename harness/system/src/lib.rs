@@ -44,8 +44,8 @@ pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 pub use operator::{Hook, HookCall, Operator};
 pub use spec::{
-    CommandSpec, DiskKind, DriverSpec, Isolation, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage,
-    ScriptedReaction, ScriptedSpec, SystemKind, SystemSpec, TlsSpec,
+    CommandSpec, DiskKind, DriverNetwork, DriverSpec, Isolation, Lifecycle, RegisteredSpec, ScriptedEffect,
+    ScriptedOutage, ScriptedReaction, ScriptedSpec, SystemKind, SystemSpec, TlsSpec,
 };
 
 use firedrill_backend::{Backend, Capability, NodeSpec};

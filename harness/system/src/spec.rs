@@ -7,7 +7,7 @@ use firedrill_core::{base::StopSignal, history::Guarantee};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::AdminSpec;
+use crate::{AdminSpec, driver::Credentials};
 
 /// One system of a plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -183,10 +183,26 @@ pub struct CommandSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DriverSpec {
-    /// Program and arguments. It runs on the host.
+    /// Program and arguments.
     pub command: Vec<String>,
     /// What the system guarantees.
     pub guarantee: Guarantee,
+    /// The network that it is on.
+    #[serde(default)]
+    pub network: DriverNetwork,
+    /// The account that it logs in with.
+    pub credentials: Option<Credentials>,
+}
+
+/// The network that a driver is on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum DriverNetwork {
+    /// That of the host. The driver reaches each node's `client` port through a relay.
+    #[default]
+    Host,
+    /// That of the nodes, so the addresses and names that they announce work. Needs namespaces.
+    Nodes,
 }
 
 /// How the process backend separates the nodes of an external system.

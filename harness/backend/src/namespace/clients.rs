@@ -15,7 +15,7 @@ use std::{
 
 use firedrill_core::base::lock;
 use nix::{errno::Errno, libc, sys::stat::fstat};
-use socket2::{SockAddr, SockAddrStorage, Socket};
+use socket2::{SockAddr, SockAddrStorage, Socket, Type};
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::{
@@ -23,12 +23,18 @@ use super::{
     holder::{Holder, SocketKind},
     netlink::{Netlink, Selector},
 };
-use crate::{helper::DESCRIPTORS_MAX, procfs};
+use crate::{
+    helper::DESCRIPTORS_MAX,
+    pidfd,
+    procfs::{self, ProcessId, ProcessTable},
+};
 
 /// The host of a group of clients.
 pub(super) struct ClientHost {
     pub(super) group: String,
-    index: HostIndex,
+    pub(super) index: HostIndex,
+    /// The programs that were started on this host.
+    pub(super) programs: Mutex<Vec<ProcessId>>,
     ports: RangeInclusive<u16>,
     holder: Weak<Holder>,
     /// Sockets are fetched in batches, because a call to the holder blocks a thread.
@@ -40,6 +46,7 @@ impl ClientHost {
         Self {
             group: group.to_owned(),
             index,
+            programs: Mutex::default(),
             ports,
             holder: Arc::downgrade(holder),
             spare: tokio::sync::Mutex::default(),
@@ -60,7 +67,7 @@ impl ClientHost {
 pub(super) struct ClientLink {
     pub(super) host: Arc<ClientHost>,
     node: HostIndex,
-    port: u16,
+    listen: SocketAddr,
     /// The address on which the node turned out to listen.
     listens_on: OnceLock<Ipv4Addr>,
     /// The inode of the last socket that had each descriptor. It may have been closed since.
@@ -93,7 +100,7 @@ impl ClientLink {
         Ok(Self {
             host,
             node,
-            port: listen.port(),
+            listen,
             listens_on: OnceLock::new(),
             sockets: Mutex::default(),
         })
@@ -127,7 +134,7 @@ impl ClientLink {
         let inode = fstat(&socket)?.st_ino;
         lock(&self.sockets).insert(socket.as_raw_fd(), inode);
         TcpSocket::from_std_stream(socket.into())
-            .connect((address, self.port).into())
+            .connect((address, self.listen.port()).into())
             .await
     }
 
@@ -156,6 +163,18 @@ impl ClientLink {
                 // This aborts a TCP connection, and its owner gets ECONNRESET. See connect(2).
                 socket.connect(&nowhere)?;
                 count += 1;
+            }
+        }
+        let programs = lock(&self.host.programs).clone();
+        for program in programs.into_iter().filter(|it| it.is_alive()) {
+            let pids = ProcessTable::read().descendants(program.pid);
+            for socket in pids.into_iter().chain([program.pid]).flat_map(pidfd::copy_sockets) {
+                let peer = socket.peer_addr().ok().and_then(|it| it.as_socket());
+                let is_on_link = |it: SocketAddr| it.ip() == ip(self.node) || it == self.listen;
+                if peer.is_some_and(is_on_link) && socket.r#type()? == Type::STREAM {
+                    socket.connect(&nowhere)?;
+                    count += 1;
+                }
             }
         }
         Ok(count)

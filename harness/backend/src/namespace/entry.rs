@@ -50,12 +50,9 @@ impl NodeEntry {
     /// Enters the node's lasting namespaces, and new mount and UTS namespaces. The caller's next child becomes the init
     /// process of a new PID namespace. The caller must have one thread.
     pub(crate) fn enter(&self) -> io::Result<()> {
-        let of_holder =
-            |path: &str| File::open(format!("/proc/{}/{path}", self.holder)).to("find the node's namespaces");
-        let (user, files) = (of_holder("ns/user")?, of_holder("ns/mnt")?);
-        let network = of_holder(&format!("fd/{}", self.network))?;
-        let ipc = of_holder(&format!("fd/{}", self.ipc))?;
-        if self.user_namespace {
+        let (user, network) = self.user_and_network()?;
+        let (files, ipc) = (self.of_holder("ns/mnt")?, self.of_holder(&format!("fd/{}", self.ipc))?);
+        if let Some(user) = user {
             setns(user, CloneFlags::CLONE_NEWUSER).to("enter the user namespace")?;
         }
         setns(network, CloneFlags::CLONE_NEWNET).to("enter the network namespace")?;
@@ -66,6 +63,16 @@ impl NodeEntry {
         sethostname(&self.name).to("set the host name")?;
         stop_mount_propagation()?;
         self.mount_files(&files).to("mount /etc/hosts and /dev/shm")
+    }
+
+    /// Opens the user namespace, if there is one, and the network namespace.
+    pub(super) fn user_and_network(&self) -> io::Result<(Option<File>, File)> {
+        let user = self.user_namespace.then(|| self.of_holder("ns/user")).transpose()?;
+        Ok((user, self.of_holder(&format!("fd/{}", self.network))?))
+    }
+
+    fn of_holder(&self, path: &str) -> io::Result<File> {
+        File::open(format!("/proc/{}/{path}", self.holder)).to("find the node's namespaces")
     }
 
     fn mount_files(&self, holder: &File) -> io::Result<()> {

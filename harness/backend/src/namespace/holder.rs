@@ -80,7 +80,7 @@ impl Holder {
         Ok((holder, switch.remove(0)))
     }
 
-    /// Returns how a node enters its namespaces.
+    /// Returns how a process on a host enters its namespaces.
     pub(crate) fn entry(&self, node: HostIndex) -> NodeEntry {
         self.entries[usize::from(node)].clone()
     }
@@ -169,7 +169,7 @@ fn create(spec: &IsolationSpec, namespaces: &mut Vec<File>) -> io::Result<(Vec<N
     let (switch, networks) = wiring::build(spec)?;
     *namespaces = networks;
     let mut entries = Vec::new();
-    for (node, name) in spec.nodes.iter().enumerate() {
+    for (node, name) in spec.nodes.iter().chain(&spec.clients).enumerate() {
         unshare(CloneFlags::CLONE_NEWIPC).to("create an IPC namespace")?;
         let ipc = File::open("/proc/self/ns/ipc")?;
         entries.push(NodeEntry {
@@ -188,17 +188,23 @@ fn create(spec: &IsolationSpec, namespaces: &mut Vec<File>) -> io::Result<(Vec<N
 fn store_files(spec: &IsolationSpec) -> io::Result<()> {
     entry::stop_mount_propagation()?;
     mount(Some("tmpfs"), SHM, Some("tmpfs"), MsFlags::MS_NOSUID, None::<&str>)?;
-    let mut hosts = String::new();
-    for (node, name) in (0..).zip(&spec.nodes) {
-        hosts.push_str(&format!("{} {name}\n", ip(node)));
+    for name in &spec.nodes {
         let directory = entry::shm_directory(name);
         fs::create_dir(&directory)?;
         fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o1777))?;
     }
+    fs::write(Path::new(HOSTS), hosts_file(spec))?;
+    fs::set_permissions(HOSTS, std::os::unix::fs::PermissionsExt::from_mode(0o644))
+}
+
+/// Returns the content of /etc/hosts on the system's network.
+pub(super) fn hosts_file(spec: &IsolationSpec) -> String {
+    let mut hosts = String::new();
+    for (node, name) in (0..).zip(&spec.nodes) {
+        hosts.push_str(&format!("{} {name}\n", ip(node)));
+    }
     for service in spec.egress.iter().filter(|it| it.host != it.address.ip().to_string()) {
         hosts.push_str(&format!("{} {}\n", service.address.ip(), service.host));
     }
-    hosts.push_str(&fs::read_to_string("/etc/hosts").unwrap_or_default());
-    fs::write(Path::new(HOSTS), hosts)?;
-    fs::set_permissions(HOSTS, std::os::unix::fs::PermissionsExt::from_mode(0o644))
+    hosts + &fs::read_to_string("/etc/hosts").unwrap_or_default()
 }

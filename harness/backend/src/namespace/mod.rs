@@ -14,10 +14,12 @@
 //! - `entry`: moves a starting node into its namespaces.
 //! - `network`: the harness's handle: rules, probes and connections to nodes.
 //! - `clients`: connects from the network namespace of a group of clients.
+//! - `client_namespace`: runs a program in that namespace.
 //! - `switch`, `shaper`, `connections`, `frame`: apply rules to packets.
 //! - `egress`: relays connections from nodes to services outside.
 
 mod addresses;
+mod client_namespace;
 mod clients;
 mod connections;
 pub(crate) mod egress;
@@ -30,6 +32,7 @@ mod shaper;
 mod switch;
 mod wiring;
 
+pub use client_namespace::ClientNamespace;
 pub(crate) use entry::{NodeEntry, continue_pids_after, mount_proc};
 pub(crate) use holder::Holder;
 pub(crate) use network::Network;

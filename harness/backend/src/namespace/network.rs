@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -18,11 +19,12 @@ use tokio::{
 
 use super::{
     addresses::{HostIndex, PROBE_PORT, client_ports, diverted_mac, ephemeral_ports, ip, mac, table},
+    client_namespace::ClientNamespace,
     clients::{ClientHost, ClientLink},
     egress,
     entry::NodeEntry,
     frame::{DNS_PORT, PROBE},
-    holder::{Holder, SocketKind},
+    holder::{Holder, SocketKind, hosts_file},
     netlink::{
         Netlink,
         Selector::{DestinationPorts, SourcePorts},
@@ -46,6 +48,7 @@ pub(crate) struct Network {
     nodes: Vec<String>,
     clients: Vec<Arc<ClientHost>>,
     shared_loopback: bool,
+    hosts_file: String,
     holder: Arc<Holder>,
     switch: Switch,
     clock: RunClock,
@@ -79,11 +82,11 @@ impl Network {
         for host in 0..count + groups {
             netlink.push(Netlink(holder.socket(host, SocketKind::Netlink).await?));
         }
-        for node in 0..count {
+        for host in 0..count + groups {
             for service in &spec.egress {
                 let is_ipv6 = service.address.is_ipv6();
                 let socket = holder
-                    .socket(node, if is_ipv6 { SocketKind::Tcp6 } else { SocketKind::Tcp })
+                    .socket(host, if is_ipv6 { SocketKind::Tcp6 } else { SocketKind::Tcp })
                     .await;
                 match socket.and_then(|socket| egress::listen(socket, service.clone(), clock)) {
                     // `localhost` may resolve to ::1 on a kernel without IPv6.
@@ -105,6 +108,7 @@ impl Network {
             nodes: spec.nodes.clone(),
             clients,
             shared_loopback: spec.shared_loopback,
+            hosts_file: hosts_file(spec),
             holder,
             switch: Switch::start(socket, Shaper::new(count, count + groups, streams), clock)?,
             clock,
@@ -140,6 +144,14 @@ impl Network {
 
     pub(crate) fn entry(&self, node: &str) -> Result<NodeEntry, BackendError> {
         Ok(self.holder.entry(self.index(node)?))
+    }
+
+    /// Returns the namespace of a group of clients, and writes its hosts file to `hosts`.
+    pub(crate) fn client_namespace(&self, group: &str, hosts: &Path) -> io::Result<ClientNamespace> {
+        let host = self.clients.iter().find(|host| host.group == group);
+        let host = host.ok_or(io::ErrorKind::NotFound)?;
+        std::fs::write(hosts, &self.hosts_file)?;
+        ClientNamespace::new(Arc::clone(host), self.holder.entry(host.index), hosts, self.clock)
     }
 
     /// Returns how the namespaces may have kept `node` from becoming ready, with the remedy.

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
@@ -25,9 +25,9 @@ use super::{
     sweep::clean_up_run,
 };
 use crate::{
-    Backend, BackendConfig, BackendError, Capability, Commands, Direction, FuseDisks, IsolationSpec, LinkId, LinkRule,
-    Links, MixedLinks, Network, NodeSignal, NodeSpec, Pids, Plane, ProbeResult, SignalEvidence, Started,
-    TearDownReport, Traffic,
+    Backend, BackendConfig, BackendError, Capability, ClientNamespace, Commands, Direction, FuseDisks, IsolationSpec,
+    LinkId, LinkRule, Links, MixedLinks, Network, NodeSignal, NodeSpec, Pids, Plane, ProbeResult, SignalEvidence,
+    Started, TearDownReport, Traffic,
     clock::{FakeTime, WallClocks},
     disk::DiskFaults,
     exec::{ExecSpec, empty_directory},
@@ -397,6 +397,13 @@ impl Network for ProcessBackend {
 
     fn node_ip(&self, node: &str) -> Option<IpAddr> {
         self.namespaces()?.ip(node).ok()
+    }
+
+    fn client_namespace(&self, group: &str, hosts: &Path) -> Result<Option<ClientNamespace>, BackendError> {
+        let namespace = self.namespaces().map(|network| network.client_namespace(group, hosts));
+        namespace
+            .transpose()
+            .map_err(BackendError::os("prepare the clients' namespace"))
     }
 
     async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {

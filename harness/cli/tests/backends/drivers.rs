@@ -1,13 +1,17 @@
 //! Tests runs through a driver, and `firedrill driver test`.
 
-use std::time::Duration;
+use std::{
+    io::{Read as _, Write as _},
+    net::TcpListener,
+    time::Duration,
+};
 
 use firedrill::{check::Verdict, report};
 use serde_json::{Value, json};
 
 use crate::{
-    cli::Scenario,
-    common::{Bench, assert_output},
+    cli::{Run, Scenario},
+    common::{Bench, assert_output, text},
     fake_broker::{STATUS_DELAY_MS, SYNC_TIME, command},
 };
 
@@ -137,4 +141,67 @@ pub(super) fn driver_test_names_each_defect(traits: &str) {
         .args(command(traits))
         .output();
     assert_output(&output.unwrap(), exit, fragments);
+}
+
+pub(super) fn live_driver_test_finds_a_changed_body() {
+    let node = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = node.local_addr().unwrap().to_string();
+    std::thread::spawn(move || {
+        for mut stream in node.incoming().flatten() {
+            let _ = stream.read(&mut [0; 4096]).and_then(|_| stream.write_all(b"H"));
+        }
+    });
+    for (traits, exit, line) in [
+        ("correct", 0, "passed   the consumer has them"),
+        ("truncates", 7, "FAILED   ReadLog returns them in order: only 0 of 3"),
+        ("queue,truncates", 7, "FAILED   the consumer has them"),
+    ] {
+        let bench = Bench::new();
+        let mut test = bench.firedrill(&["driver", "test", "--address", &address, "--"]);
+        assert_output(&test.args(command(traits)).output().unwrap(), exit, &[line]);
+    }
+}
+
+pub(super) fn driver_on_the_nodes_network_uses_host_names_and_gets_the_faults() {
+    let steps = json!([{ "at": "0s", "reset": { "from": "all", "to": "all", "plane": "client" }, "heal_after": "1s" }]);
+    let scenario = scenario("by-name,at_least_once,unordered", steps)
+        .role("http 0.0.0.0:7000")
+        .system(json!({ "driver_network": "nodes", "listens": { "client": 7000 } }))
+        .with(json!({ "expect": { "recovery": ["put.worst_gap > 800ms"] } }));
+    let bench = Bench::new();
+    let output = bench.run(&scenario.to_string(), &["--keep-data"]);
+    let log = Run::of(bench, &output, 0, &[])
+        .bench
+        .read("out/systems/main/driver.log");
+    assert!(log.contains("idle: Err(ConnectionReset)"), "{log}");
+}
+
+pub(super) fn password_reaches_the_driver_but_not_the_run_directory() {
+    const PASSWORD: &str = "correct horse";
+    let account = json!({ "credentials": { "username": "app", "password_env": "TEST_PASSWORD" } });
+    let run = |traits, exit, fragments: &[&str]| {
+        let (bench, yaml) = (Bench::new(), scenario(traits, json!([])).system(account.clone()));
+        let mut command = bench.command(&yaml.to_string(), &["--keep-data"]);
+        let output = command.env("TEST_PASSWORD", PASSWORD).output().unwrap();
+        Run::of(bench, &output, exit, fragments)
+    };
+    let leaky = run("leaks", 0, &[]);
+    let history = text(&leaky.bench.output(&["history", "out"]));
+    assert!(history.contains("denied for [redacted]") && !history.contains(PASSWORD));
+    let log = leaky.bench.read("out/systems/main/driver.log");
+    assert!(
+        log.contains("out: [redacted]") && log.contains("error: [redacted]"),
+        "{log}"
+    );
+    let mut search = std::process::Command::new("grep");
+    let found = search
+        .args(["-rl", PASSWORD])
+        .arg(leaky.bench.path("out"))
+        .output()
+        .unwrap();
+    assert_eq!(found.status.code(), Some(1), "{}", text(&found));
+
+    run("correct", 5, &["does not support `credentials`"]);
+    let unset = scenario("leaks", json!([])).system(account);
+    unset.expect(4, &["set the environment variable TEST_PASSWORD"]);
 }

@@ -77,6 +77,7 @@ struct Broker {
 #[derive(Default)]
 struct State {
     nodes: Vec<DriverNode>,
+    password: String,
     puts: u64,
     stored: Vec<ConsumedMessage>,
     held_back: Option<ConsumedMessage>,
@@ -107,6 +108,14 @@ impl Broker {
         self.traits.iter().any(|it| it == name)
     }
 
+    /// With the trait `by-name`, replaces the IP address by the node's host name.
+    fn address(&self, node: &str, address: &str) -> String {
+        match address.rsplit_once(':').filter(|_| self.has("by-name")) {
+            Some((_, port)) => format!("{node}:{port}"),
+            None => address.to_owned(),
+        }
+    }
+
     async fn require_first_node(&self) -> Result<(), Status> {
         let address = lock(&self.state).nodes[0].direct["client"].clone();
         let reached = touch(&address, b"").await.is_ok() || self.has("optimistic");
@@ -124,7 +133,8 @@ impl Broker {
         }
         let timeout = Duration::from_millis(request.timeout_ms.into());
         let attempt = async {
-            let send = || touch(&request.address, &request.body);
+            let address = self.address(&request.node, &request.address);
+            let send = || touch(&address, &request.body);
             if self.has("retries") {
                 tokio::join!(send(), send()).0
             } else {
@@ -147,9 +157,16 @@ impl Broker {
         state.puts += 1;
         let number = state.puts;
         let strikes = |defect| number == VICTIM && self.has(defect);
+        if strikes("leaks") {
+            response.set_outcome(Outcome::Failed);
+            response.error = format!("denied for {}", state.password);
+            println!("out: {}", state.password);
+            eprintln!("error: {}", state.password);
+            return Some(response);
+        }
         let message = ConsumedMessage {
             log: request.log,
-            body: request.body,
+            body: request.body[usize::from(self.has("truncates"))..].to_vec(),
             position: Some(number),
         };
         response.position = message.position;
@@ -198,8 +215,10 @@ impl Driver for Broker {
     }
 
     async fn configure(&self, request: Request<ConfigureRequest>) -> Reply<DriverFeatures> {
-        lock(&self.state).nodes = request.into_inner().nodes;
+        let (request, mut state) = (request.into_inner(), lock(&self.state));
+        (state.nodes, state.password) = (request.nodes, request.credentials.unwrap_or_default().password);
         Ok(Response::new(DriverFeatures {
+            credentials: self.has("leaks"),
             consumes: true,
             reads: !self.has("queue"),
             reports_status: true,
@@ -209,6 +228,11 @@ impl Driver for Broker {
 
     async fn set_up(&self, _: Request<SetUpRequest>) -> Reply<SetUpResponse> {
         self.require_first_node().await?;
+        if self.has("by-name") {
+            let address = self.address("n1", &lock(&self.state).nodes[0].address);
+            let mut idle = TcpStream::connect(address).await?;
+            tokio::spawn(async move { eprintln!("idle: {:?}", idle.read_u8().await.map_err(|it| it.kind())) });
+        }
         Ok(Response::new(SetUpResponse {}))
     }
 

@@ -110,6 +110,10 @@ impl Policy {
         if !spec.volumes.is_empty() || spec.tls.as_ref().is_some_and(|tls| tls.ca.is_some()) {
             return needs_any("a host path in `volumes` or `tls.ca`".to_owned());
         }
+        // The caller could have any variable of the controller sent to a node.
+        if spec.driver.as_ref().is_some_and(|driver| driver.credentials.is_some()) {
+            return needs_any("`credentials`".to_owned());
+        }
         // A driver runs on the host, even if the nodes run in containers.
         let driver = spec.driver.as_ref().and_then(|driver| driver.command.first());
         if let Some(program) = driver.filter(|program| !self.programs.contains(program)) {
@@ -278,6 +282,14 @@ mod tests {
             "--allow-any"
         );
         assert_eq!(option(true, &|it| it.use_existing.push("db".to_owned())), "--allow-any");
+        let account = r#"{ "username": "app", "password_env": "APP_PASSWORD" }"#;
+        let driver = firedrill_system::DriverSpec {
+            command: Vec::new(),
+            guarantee: firedrill_core::plan::Guarantee::STRICTEST,
+            network: firedrill_system::DriverNetwork::Host,
+            credentials: serde_json::from_str(account).unwrap(),
+        };
+        assert_eq!(option(false, &|it| it.driver = Some(driver.clone())), "--allow-any");
         let tls = firedrill_system::TlsSpec {
             ca: Some("ca.pem".into()),
             server_name: String::new(),

@@ -101,6 +101,10 @@ fn unsupported_setting(plan: &Plan, spec: &SystemSpec) -> Option<String> {
     let settings = [
         ("isolation", command.isolation.is_some()),
         ("egress", !command.egress.is_empty()),
+        (
+            "driver_network: nodes",
+            (command.driver.iter()).any(|it| it.network == system::DriverNetwork::Nodes),
+        ),
     ];
     let (key, _) = settings.into_iter().find(|(_, is_set)| *is_set)?;
     Some(format!(

@@ -124,6 +124,8 @@ fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec 
         driver: own.driver.clone().map(|command| DriverSpec {
             command,
             guarantee: GuaranteeEntry::resolve(own.guarantee.as_deref()),
+            network: own.driver_network.unwrap_or_default(),
+            credentials: own.credentials.clone(),
         }),
         isolation: own.isolation,
         egress: own.egress.clone().unwrap_or_default(),

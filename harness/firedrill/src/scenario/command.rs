@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::base::StopSignal;
-use firedrill_system::{DiskKind, Isolation, Operations, Release, Role};
+use firedrill_system::{DiskKind, DriverNetwork, Isolation, Operations, Release, Role, driver::Credentials};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
@@ -80,13 +80,17 @@ pub struct CommandEntry {
     pub ready: Option<Ready>,
     /// command: the signal for graceful shutdown. Defaults to the container's own stop signal, or SIGTERM.
     pub stop_signal: Option<StopSignal>,
-    /// command: the client port uses TLS, for the load and for `ready.http`. Needs `client: http`.
+    /// command: the client port uses TLS, for the load and for `ready.http`. Needs `client: http` or a `driver`.
     pub tls: Option<TlsEntry>,
     /// command: the built-in client that sends the load. Required unless `driver` is set.
     pub client: Option<ClientKind>,
     /// command: instead of `client`, the program and arguments of a driver, such as `[firedrill-driver, nats]`. It runs
     /// on the host. See docs/drivers.md.
     pub driver: Option<Vec<String>>,
+    /// command: with `driver`, the network that it is on. Defaults to `host`.
+    pub driver_network: Option<DriverNetwork>,
+    /// command: with `driver`, the account that it logs in with.
+    pub credentials: Option<Credentials>,
     /// command: with `driver`, what acknowledged writes are checked against: `exactly_once`, `at_least_once`,
     /// `at_most_once` or `best_effort`, and optionally `ordered` or `sender_ordered`. Defaults to `[exactly_once, ordered]`.
     pub guarantee: Option<Vec<GuaranteeEntry>>,

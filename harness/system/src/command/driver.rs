@@ -8,39 +8,63 @@ use firedrill_workload::{
     client::{OpClient, SUBSCRIBE_TIMEOUT},
 };
 
-use super::{Command, layout::CLIENT};
+use super::{
+    Command,
+    layout::{ALL_CLIENTS, CLIENT},
+};
 use crate::{
-    SystemError,
-    driver::{ClientSettings, Driver, DriverNode},
+    DriverNetwork, SystemError,
+    driver::{Access, ClientSettings, Driver, DriverNode},
 };
 
 /// The driver's output, in the system's directory.
 const LOG: &str = "driver.log";
+/// Its /etc/hosts on the nodes' network, in the same directory.
+const HOSTS: &str = "driver.hosts";
 
 impl Command {
     /// Starts the driver, if the system has one. The system must be laid out.
     pub(super) async fn start_driver(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), SystemError> {
         let Some(spec) = &self.spec.driver else { return Ok(()) };
         let layout = self.layout_state()?;
+        let mut namespace = None;
+        if spec.network == DriverNetwork::Nodes {
+            let unsupported = || SystemError::Invalid("`driver_network: nodes` needs namespaces".to_owned());
+            let found = backend.network()?.client_namespace(ALL_CLIENTS, &dir.join(HOSTS))?;
+            namespace = Some(found.ok_or_else(unsupported)?);
+        }
         let mut nodes = Vec::new();
         for name in self.topology.nodes.iter().map(|node| &node.name) {
             let (Some(link), Some(laid_out)) = (layout.client_links.get(name), layout.nodes.get(name)) else {
                 continue;
             };
+            let mut direct = vec![(CLIENT.to_owned(), laid_out.client_listen)];
             let mut node = DriverNode {
                 name: name.clone(),
-                address: link.to_string(),
-                direct: [(CLIENT.to_owned(), laid_out.client_listen.to_string())].into(),
+                address: namespace
+                    .as_ref()
+                    .map_or(*link, |_| laid_out.client_address)
+                    .to_string(),
+                direct: [].into(),
                 advertised: [(CLIENT.to_owned(), laid_out.client_address.to_string())].into(),
             };
             for (port, (listen, advertised)) in laid_out.ports.iter().filter(|(port, _)| *port != CLIENT) {
-                let direct = backend.network()?.expose(name, *listen).await?;
-                node.direct.insert(port.clone(), direct.to_string());
+                direct.push((port.clone(), backend.network()?.expose(name, *listen).await?));
                 node.advertised.insert(port.clone(), advertised.to_string());
+            }
+            for (port, address) in direct {
+                if let Some(namespace) = &mut namespace {
+                    namespace.forward(address).await.map_err(SystemError::other)?;
+                }
+                node.direct.insert(port, address.to_string());
             }
             nodes.push(node);
         }
-        let driver = Driver::start(&spec.command, nodes, &dir.join(LOG)).await?;
+        let access = Access {
+            tls: self.spec.tls.clone(),
+            credentials: spec.credentials.clone(),
+        };
+        let driver = Driver::start(&spec.command, nodes, &dir.join(LOG), &access, namespace).await?;
         if !driver.reports_status() {
             self.topology.groups.clear();
         }

@@ -8,7 +8,7 @@ use std::{
 
 use firedrill_backend::{Egress, IsolationSpec, process::namespaces_unavailable, procfs::listening_ports};
 
-use crate::{CommandSpec, Isolation, SystemError};
+use crate::{CommandSpec, DriverNetwork, Isolation, SystemError};
 
 /// The default ports of OTLP over gRPC and HTTP.
 const OTLP_PORTS: [u16; 2] = [4317, 4318];
@@ -44,6 +44,13 @@ fn names_erlang_node_on_loopback(spec: &CommandSpec) -> bool {
 pub fn needs_namespaces(spec: &CommandSpec) -> Option<&'static str> {
     if spec.isolation == Some(Isolation::Namespaces) {
         return Some("`isolation: namespaces`");
+    }
+    if spec
+        .driver
+        .as_ref()
+        .is_some_and(|it| it.network == DriverNetwork::Nodes)
+    {
+        return Some("`driver_network: nodes`");
     }
     (!spec.listens.is_empty()).then_some("`listens`")
 }

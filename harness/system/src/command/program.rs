@@ -48,15 +48,21 @@ pub fn missing(spec: &SystemSpec) -> Option<String> {
     })
 }
 
-/// Returns the remedy if the driver of `spec` is not installed. It runs on the host with every backend.
+/// Returns the remedy if the driver of `spec` is not installed or lacks its password. It runs on the host with every
+/// backend.
 #[must_use]
 pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
     let SystemKind::Command(command) = &spec.kind else {
         return None;
     };
-    let program = command.driver.as_ref()?.command.first()?;
+    let driver = command.driver.as_ref()?;
+    if let Some(Err(problem)) = driver.credentials.as_ref().map(|it| it.password()) {
+        return Some(format!("system `{}`: {problem}", spec.name));
+    }
+    let program = driver.command.first()?;
     let remedy = match program.as_str() {
         "firedrill-driver" => "in firedrill's repository, run `cargo install --path drivers`",
+        "firedrill-driver-mongodb" => "in firedrill's repository, run `pip install './python[mongodb]'`",
         _ => "install it, or give its path",
     };
     let is_missing = find_program(program).is_none();

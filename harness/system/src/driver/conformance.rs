@@ -20,7 +20,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Driver, DriverNode};
+use super::{Access, Driver, DriverNode};
 use crate::SystemError;
 
 const NODE: &str = "n1";
@@ -45,6 +45,9 @@ pub enum CheckResult {
     Failed(String),
 }
 
+/// Takes the description and result of each check.
+pub type Report<'a> = &'a mut (dyn FnMut(&str, CheckResult) + Send);
+
 fn require(holds: bool, problem: impl FnOnce() -> String) -> CheckResult {
     if holds {
         CheckResult::Passed
@@ -58,12 +61,7 @@ fn require(holds: bool, problem: impl FnOnce() -> String) -> CheckResult {
 ///
 /// # Errors
 /// Fails if a local socket cannot be opened.
-pub async fn run(
-    command: &[String],
-    ports: &[String],
-    log: &Path,
-    report: &mut (dyn FnMut(&str, CheckResult) + Send),
-) -> std::io::Result<()> {
+pub async fn run(command: &[String], ports: &[String], log: &Path, report: Report<'_>) -> std::io::Result<()> {
     // A bound socket refuses connections until it listens.
     let socket = TcpSocket::new_v4()?;
     socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
@@ -76,7 +74,7 @@ pub async fn run(
         advertised: direct.clone(),
         direct,
     };
-    let started = Driver::start(command, vec![node], log).await;
+    let started = Driver::start(command, vec![node], log, &Access::default(), None).await;
     let problem = started.as_ref().err().map(SystemError::to_string);
     report(
         "prints its address and answers a ping",

@@ -6,10 +6,13 @@
 //! - `process`: starts and ends the program.
 //! - `operations`: the `Perform` stream.
 //! - `client` and `sessions`: the workloads' views of a driver.
-//! - `conformance`: the checks of `firedrill driver test`.
+//! - `access`: credentials and TLS.
+//! - `conformance` and `live_checks`: the checks of `firedrill driver test`.
 
+mod access;
 mod client;
 pub mod conformance;
+pub mod live_checks;
 mod operations;
 mod process;
 mod sessions;
@@ -20,6 +23,7 @@ use std::{
     time::Duration,
 };
 
+use firedrill_backend::ClientNamespace;
 use firedrill_core::{
     base::{Nanos, RunClock, lock},
     history::{DriverDelay, Event, GroupStatus, HarnessEvent, HarnessKind, NodeStatus, Recorder, STATUS_DELAY_GAUGE},
@@ -30,12 +34,17 @@ use firedrill_proto::firedrill::v1::{
     perform_request::Kind, replica_status::Role,
 };
 use firedrill_workload::{STALL_MIN, dispatcher::Executor};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
 use tonic::{
     Code, Status,
     transport::{Channel, Endpoint},
 };
 
-pub use self::client::ClientSettings;
+pub use self::{
+    access::{Access, Credentials},
+    client::ClientSettings,
+};
 use self::{operations::Operations, process::DriverProcess};
 use crate::SystemError;
 pub use crate::executable::find_program;
@@ -113,18 +122,29 @@ fn call_failed(method: &str, status: &Status) -> String {
 }
 
 fn shorten(text: &str) -> String {
-    text.chars().take(TEXT_MAX).collect()
+    access::redact(text).chars().take(TEXT_MAX).collect()
 }
 
 impl Driver {
-    /// Starts `command`, with its output in the file `log`, and tells it about the `nodes`.
+    /// Starts `command`, with its output in the file `log`, and tells it about the `nodes`. Without a `namespace`, it
+    /// is on the host's network.
     ///
     /// # Errors
     /// Returns [`SystemError::Driver`] if the program does not start or does not speak the protocol.
-    pub async fn start(command: &[String], nodes: Vec<DriverNode>, log: &Path) -> Result<Self, SystemError> {
+    pub async fn start(
+        command: &[String],
+        nodes: Vec<DriverNode>,
+        log: &Path,
+        access: &Access,
+        namespace: Option<ClientNamespace>,
+    ) -> Result<Self, SystemError> {
+        let request = ConfigureRequest {
+            nodes: nodes.clone(),
+            ..access.request().map_err(SystemError::Invalid)?
+        };
         let (name, clock) = (shorten(&command.join(" ")), RunClock::start());
         let not_started = |error| SystemError::Driver(format!("the driver `{name}` did not start: {error}"));
-        let (process, address) = DriverProcess::spawn(command, log).map_err(not_started)?;
+        let (process, address) = DriverProcess::spawn(command, log, namespace.as_ref()).map_err(not_started)?;
         let (operations, queue) = Operations::new(clock);
         let state = Arc::new(State {
             name,
@@ -144,16 +164,34 @@ impl Driver {
         let endpoint = endpoint
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
-        let mut rpc = DriverClient::new(executor.run(async move { endpoint.connect_lazy() }).await?);
-        let request = ConfigureRequest { nodes: nodes.clone() };
+        // The channel keeps the namespace's relays open.
+        let namespace = Arc::new(namespace);
+        let connector = tower::service_fn(move |_| {
+            let namespace = Arc::clone(&namespace);
+            async move {
+                let stream = match &*namespace {
+                    Some(namespace) => namespace.connect(address).await?,
+                    None => TcpStream::connect(address).await?,
+                };
+                stream.set_nodelay(true)?;
+                std::io::Result::Ok(TokioIo::new(stream))
+            }
+        });
+        let channel = executor.run(async move { endpoint.connect_with_connector_lazy(connector) });
+        let mut rpc = DriverClient::new(channel.await?);
         let features = match tokio::time::timeout(START_TIMEOUT, rpc.configure(request)).await {
             Ok(Ok(features)) => Ok(features.into_inner()),
             Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(DriverFeatures::default()),
             Ok(Err(status)) => Err(state.fail_after_exit(&call_failed("Configure", &status)).await),
             Err(_) => Err(state.fail(&format!("did not answer Configure within {START_TIMEOUT:?}"))),
         };
+        let features = features.map_err(SystemError::Driver)?;
+        if let Some(key) = access.ignored(&features) {
+            let what = format!("does not support `{key}`; remove that setting, or use another driver");
+            return Err(SystemError::Driver(state.fail(&what)));
+        }
         let driver = Self {
-            features: features.map_err(SystemError::Driver)?,
+            features,
             state: Arc::clone(&state),
             rpc: rpc.clone(),
             nodes,
@@ -216,7 +254,8 @@ impl Driver {
             kind: HarnessKind::Note,
             text: format!(
                 "driver `{}` of {system}: {}",
-                self.state.name, self.features.description
+                self.state.name,
+                access::redact(&self.features.description)
             ),
         }));
         let (mut from, mut longest) = (clock.now(), Duration::ZERO);

@@ -2,13 +2,14 @@
 
 use std::{
     fs::File,
-    io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _},
+    io::{BufRead as _, BufReader, Read, Seek as _, SeekFrom, Write as _},
     net::SocketAddr,
     os::unix::process::CommandExt as _,
     path::Path,
-    process::{Child, ChildStdout, Command, Stdio},
+    process::{Child, Command, Stdio},
 };
 
+use firedrill_backend::ClientNamespace;
 use nix::{
     sys::{
         signal::{Signal, killpg},
@@ -18,10 +19,11 @@ use nix::{
 };
 use tokio::sync::oneshot;
 
+use super::access::redact;
 use crate::executable::find_program;
 
-/// How much of the standard output is searched for the address, in bytes.
-const GREETING_MAX: u64 = 64 << 10;
+/// A longer line of output is copied in pieces, in bytes.
+const LINE_MAX: u64 = 1 << 20;
 /// How much of the end of its output an error quotes, in bytes.
 const TAIL_BYTES: u64 = 1000;
 
@@ -32,23 +34,32 @@ pub(super) struct DriverProcess {
 
 impl DriverProcess {
     /// Starts `command` with its output in `log`. The receiver gets the first loopback address that it prints.
-    pub(super) fn spawn(command: &[String], log: &Path) -> std::io::Result<(Self, oneshot::Receiver<SocketAddr>)> {
+    pub(super) fn spawn(
+        command: &[String],
+        log: &Path,
+        namespace: Option<&ClientNamespace>,
+    ) -> std::io::Result<(Self, oneshot::Receiver<SocketAddr>)> {
         let program = command.first().and_then(|program| find_program(program));
         let log = File::options().create(true).append(true).open(log)?;
-        let mut child = Command::new(program.ok_or(std::io::ErrorKind::NotFound)?)
+        let mut prepared = Command::new(program.ok_or(std::io::ErrorKind::NotFound)?);
+        prepared
             .args(&command[1..])
             // The pipe ends when this process does, however it ends.
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(log.try_clone()?)
+            .stderr(Stdio::piped())
             // Ctrl-C must not end the driver while the run is healing.
-            .process_group(0)
-            .spawn()?;
-        let stdout = child.stdout.take();
+            .process_group(0);
+        let mut child = match namespace {
+            Some(namespace) => namespace.spawn(&mut prepared)?,
+            None => prepared.spawn()?,
+        };
+        let (stdout, stderr, errors) = (child.stdout.take(), child.stderr.take(), log.try_clone()?);
         let process = Self { child };
         let (found, address) = oneshot::channel();
-        let reader = std::thread::Builder::new().name("driver output".to_owned());
-        reader.spawn(move || stdout.map(|stdout| copy_output(stdout, log, found)))?;
+        let reader = || std::thread::Builder::new().name("driver output".to_owned());
+        reader().spawn(move || stdout.map(|stdout| copy_output(stdout, log, Some(found))))?;
+        reader().spawn(move || stderr.map(|stderr| copy_output(stderr, errors, None)))?;
         Ok((process, address))
     }
 
@@ -80,19 +91,28 @@ impl Drop for DriverProcess {
     }
 }
 
-fn copy_output(stdout: ChildStdout, mut log: File, found: oneshot::Sender<SocketAddr>) -> std::io::Result<u64> {
-    let mut stdout = BufReader::new(stdout);
-    for line in (&mut stdout).take(GREETING_MAX).split(b'\n') {
-        let line = line?;
-        let address = String::from_utf8_lossy(&line).trim().parse::<SocketAddr>();
-        if let Some(address) = address.ok().filter(|address| address.ip().is_loopback()) {
+/// Copies `output` to `log` without passwords. The first line that is a loopback address goes to `found` instead.
+fn copy_output(
+    output: impl Read,
+    mut log: File,
+    mut found: Option<oneshot::Sender<SocketAddr>>,
+) -> std::io::Result<()> {
+    let (mut output, mut bytes) = (BufReader::new(output), Vec::new());
+    while (&mut output).take(LINE_MAX).read_until(b'\n', &mut bytes)? > 0 {
+        let line = String::from_utf8_lossy(&bytes);
+        let address = line.trim().parse::<SocketAddr>().ok();
+        if let Some(address) = address.filter(|address| address.ip().is_loopback())
+            && let Some(found) = found.take()
+        {
             // The receiver is gone if the start has timed out.
             let _ = found.send(address);
-            break;
+        } else {
+            // A full disk must not end the driver by closing its pipe.
+            let _ = log.write_all(redact(&line).as_bytes());
         }
-        log.write_all(&[&line[..], b"\n"].concat())?;
+        bytes.clear();
     }
-    std::io::copy(&mut stdout, &mut log)
+    Ok(())
 }
 
 /// Returns the end of the file `log` as further lines of an error, or nothing if it is empty.

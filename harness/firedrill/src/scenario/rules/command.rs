@@ -30,7 +30,8 @@ pub(super) fn command(
     generators(own, &format!("{path}.generators"), findings);
     let http = matches!(own.client, None | Some(ClientKind::Http)) && !matches!(own.ready, Some(Ready::Grpc(_)));
     findings.check(own.tls.is_none() || http, &format!("{path}.tls"), || {
-        "`tls` needs `client: http`, and `ready` by `tcp` or `http`; change those or remove `tls`".to_owned()
+        "`tls` needs `client: http` or a `driver`, and `ready` by `tcp` or `http`; change those or remove `tls`"
+            .to_owned()
     });
     let ports = system.port_names();
     findings.check(

@@ -1,4 +1,4 @@
-//! Validates the `driver` and `guarantee` keys of a system.
+//! Validates the `driver` key of a system, and the keys that depend on it.
 
 use firedrill_core::base::expr::{Expr, Op};
 
@@ -11,8 +11,17 @@ pub(super) fn driver(own: &CommandEntry, path: &str, findings: &mut Findings<'_>
         findings.check(!command.is_empty(), &path, || {
             "the driver is empty; write its program and arguments".to_owned()
         });
-        findings.check(own.client.is_none() && own.tls.is_none(), &path, || {
-            "a driver replaces the built-in client; remove `driver`, or remove `client` and `tls`".to_owned()
+        findings.check(own.client.is_none(), &path, || {
+            "a driver replaces the built-in client; remove `driver` or `client`".to_owned()
+        });
+    }
+    let options = [
+        ("driver_network", own.driver_network.is_some()),
+        ("credentials", own.credentials.is_some()),
+    ];
+    for (key, is_set) in options {
+        findings.check(!is_set || own.driver.is_some(), &format!("{path}.{key}"), || {
+            format!("`{key}` needs a `driver`; add one, or remove the key")
         });
     }
     if let Some(entries) = &own.guarantee {

@@ -1,5 +1,7 @@
 //! NATS JetStream: one replicated stream with a subject for each log, and one durable pull consumer.
 
+mod subscribers;
+
 use std::{
     error::Error as _,
     sync::atomic::{AtomicUsize, Ordering},
@@ -12,8 +14,9 @@ use async_nats::{
     jetstream::{
         self, ErrorCode,
         consumer::{PullConsumer, pull},
-        context::{GetStreamErrorKind, PublishErrorKind},
+        context::{GetStreamErrorKind, PublishError, PublishErrorKind},
         message::PublishMessage,
+        publish::PublishAck,
         stream::{self, ClusterInfo, RawMessageErrorKind, Stream},
     },
 };
@@ -24,7 +27,9 @@ use tokio::{sync::watch, time::timeout};
 use tonic::async_trait;
 
 use crate::{
+    access,
     connections::{Connection, Shared, http_get},
+    sessions::Messaging,
     system::{Failure, Sink, System, direct},
 };
 
@@ -34,6 +39,8 @@ const MAX_REPLICAS: usize = 3;
 /// How long the server holds a pull request. It always answers by then, so silence means a failure.
 const PULL_EXPIRY: Duration = Duration::from_millis(500);
 const PULL_BATCH: usize = 500;
+/// The default of 30 s would dominate the delay of messages that were in flight during a fault.
+const ACK_WAIT: Duration = Duration::from_secs(2);
 /// The silence after which the consumer moves to the next node.
 const CONSUMER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A follower is out of touch after missing two of the leader's heartbeats, which are a second apart.
@@ -58,8 +65,20 @@ pub struct Session {
 
 impl Connection for Session {
     async fn open(address: &str) -> Result<Self> {
+        // The library's default. Puts and the consumer notice a silent node by their own timeouts.
+        Self::connect(address, Duration::from_secs(60)).await
+    }
+
+    fn is_open(&self) -> bool {
+        !*self.lost.borrow()
+    }
+}
+
+impl Session {
+    async fn connect(address: &str, ping_interval: Duration) -> Result<Self> {
         let (set_lost, lost) = watch::channel(false);
-        let options = ConnectOptions::new()
+        let mut options = ConnectOptions::new()
+            .ping_interval(ping_interval)
             .ignore_discovered_servers()
             // Zero would mean no limit.
             .max_reconnects(1)
@@ -69,6 +88,13 @@ impl Connection for Session {
                 }
                 async {}
             });
+        if let Some(account) = access::credentials() {
+            options = options.user_and_password(account.username.clone(), account.password.clone());
+        }
+        if let Some(tls) = access::tls() {
+            options = options.require_tls(true).tls_client_config((*tls.config).clone());
+            options = options.tls_server_name(tls.server_name.to_str());
+        }
         let client = options.connect(address).await?;
         let mut jetstream = jetstream::new(client.clone());
         // The callers have their own deadlines.
@@ -80,12 +106,6 @@ impl Connection for Session {
         })
     }
 
-    fn is_open(&self) -> bool {
-        !*self.lost.borrow()
-    }
-}
-
-impl Session {
     async fn closed(&self) {
         // An error means that the client has ended.
         let _ = self.lost.clone().wait_for(|lost| *lost).await;
@@ -161,8 +181,14 @@ impl System for Nats {
             consumes: true,
             reads: true,
             reports_status: true,
-            sessions: false,
+            sessions: true,
+            tls: true,
+            credentials: true,
         }
+    }
+
+    fn sessions(&self) -> Option<Box<dyn Messaging>> {
+        Some(Box::new(subscribers::Subscribers))
     }
 
     async fn set_up(&self, address: &str) -> Result<()> {
@@ -179,8 +205,7 @@ impl System for Nats {
         let stream = timeout(Duration::from_secs(1), stream).await??;
         let consumer = stream.create_consumer(pull::Config {
             durable_name: Some(NAME.to_owned()),
-            // The default of 30 s would dominate the delay of messages that were in flight during a fault.
-            ack_wait: Duration::from_secs(2),
+            ack_wait: ACK_WAIT,
             ..pull::Config::default()
         });
         consumer.await?;
@@ -202,19 +227,7 @@ impl System for Nats {
             answer = publish => answer,
             () = session.closed() => return Err(Failure::Unknown("connection lost".to_owned())),
         };
-        let error = match answer {
-            Ok(ack) if ack.sequence > 0 => return Ok(Some(ack.sequence)),
-            Ok(_) => return Err(Failure::Unknown("acknowledged without a sequence".to_owned())),
-            Err(error) => error,
-        };
-        let refusal = error.source().and_then(|it| it.downcast_ref::<jetstream::Error>());
-        Err(match (error.kind(), refusal) {
-            // Status 503: nothing subscribes to the subject, so no server received the message.
-            (PublishErrorKind::StreamNotFound, _) => Failure::Failed("no responders".to_owned()),
-            (PublishErrorKind::MaxPayloadExceeded, _) => Failure::Failed("message too large".to_owned()),
-            (_, Some(refusal)) => Failure::Unknown(format!("JetStream error {}", refusal.error_code().0)),
-            (_, None) => Failure::Unknown("no acknowledgement".to_owned()),
-        })
+        acknowledgement(answer).map(Some)
     }
 
     async fn consume(&self, address: &str, sink: &Sink) -> Result<()> {
@@ -268,6 +281,23 @@ impl System for Nats {
             delay_ms: 0,
         })
     }
+}
+
+/// Returns the sequence that a publish was stored at.
+fn acknowledgement(answer: Result<PublishAck, PublishError>) -> Result<u64, Failure> {
+    let error = match answer {
+        Ok(ack) if ack.sequence > 0 => return Ok(ack.sequence),
+        Ok(_) => return Err(Failure::Unknown("acknowledged without a sequence".to_owned())),
+        Err(error) => error,
+    };
+    let refusal = error.source().and_then(|it| it.downcast_ref::<jetstream::Error>());
+    Err(match (error.kind(), refusal) {
+        // Status 503: nothing subscribes to the subject, so no server received the message.
+        (PublishErrorKind::StreamNotFound, _) => Failure::Failed("no responders".to_owned()),
+        (PublishErrorKind::MaxPayloadExceeded, _) => Failure::Failed("message too large".to_owned()),
+        (_, Some(refusal)) => Failure::Unknown(format!("JetStream error {}", refusal.error_code().0)),
+        (_, None) => Failure::Unknown("no acknowledgement".to_owned()),
+    })
 }
 
 fn is_not_found(error: &GetStreamErrorKind) -> bool {
