@@ -395,14 +395,15 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
         }
     }
     let is_stopped = has_failed_fast(&analysis.history);
+    let is_overloaded = overload.is_some();
     if driver_failure(&analysis.history).is_some() {
-        // The rest are its consequences.
+        // The rest are its consequences. An overload may have stalled it.
         failures.truncate(causes);
+        failures.extend(overload.take().map(|cause| (Exit::Inconclusive, cause)));
     } else if is_stopped {
         failures.truncate(causes);
         failures.extend(failed_fast::reasons(analysis));
     }
-    let is_overloaded = overload.is_some();
     let rest = failures.split_off(independent_of_host.min(failures.len()));
     let (consequences, rest): (Vec<_>, Vec<_>) = rest
         .into_iter()

@@ -197,3 +197,16 @@ fn lag_voids_a_run_only_if_it_leaves_a_budget_undecided() {
     assert!(undecided.reasons[0].contains("lagged"), "{:?}", undecided.reasons);
     assert!(undecided.budgets[0].actual.low() < Some(20.0));
 }
+
+#[test]
+fn failed_driver_is_listed_before_an_overload() {
+    for (sample, is_blamed) in [(starved(), true), (busy(0.0), false)] {
+        let analysis = on_host(&script(), NEARLY_MET, &sample, |events| {
+            events.push(harness(HarnessKind::DriverFailed));
+        });
+        assert_eq!(analysis.exits, [Exit::Inconclusive]);
+        assert_eq!(analysis.reasons[0], "stalled for 3000 ms");
+        assert_eq!(analysis.reasons.len(), 1 + usize::from(is_blamed));
+        assert_eq!(analysis.blames_host, is_blamed);
+    }
+}
