@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
-# Installs NATS, RabbitMQ, PostgreSQL, Valkey, etcd, ejabberd and Mosquitto into PREFIX, from Debian and conda-forge.
+# Installs NATS, RabbitMQ, PostgreSQL, Valkey, etcd, ejabberd, Mosquitto, MongoDB and Patroni into PREFIX, from Debian,
+# conda-forge and PyPI.
 # Add PREFIX/bin to PATH afterwards.
 # Usage: scenarios/systems/install.sh PREFIX
-# Needs Debian 12 or newer and micromamba, but not root. Changes nothing outside PREFIX except micromamba's cache.
+# Needs Debian 12 or newer, python3-venv and micromamba, but not root. Changes nothing outside PREFIX except their caches.
 # What is already installed is kept; delete PREFIX to upgrade.
 set -euo pipefail
 [ $# = 1 ] || { echo "usage: $0 PREFIX" >&2; exit 2; }
 mkdir -p "$1/bin"
 prefix=$(realpath "$1")
-conda_packages=(valkey-server=9.1.0 rabbitmq-server=4.2.5 postgresql=18.6 mosquitto=2.0.20)
+conda_packages=(valkey-server=9.1.0 rabbitmq-server=4.2.5 postgresql=18.6 mosquitto=2.0.20 mongodb=8.3.7)
 
 # unpack_debian SUITE[-NAME] PACKAGE...: unpacks the packages into PREFIX/SUITE[-NAME], using the host's mirror and keys with a
 # private apt state.
@@ -72,7 +73,7 @@ if [ "$(cat "$prefix/conda/installed" 2>/dev/null)" != "${conda_packages[*]}" ];
   micromamba create --quiet --yes --prefix "$prefix/conda" --override-channels --channel conda-forge "${conda_packages[@]}"
   echo "${conda_packages[*]}" >"$prefix/conda/installed"
 fi
-link conda/bin valkey-{server,cli} postgres initdb psql pg_{basebackup,controldata,ctl,isready,rewind}
+link conda/bin mongod mosquitto_passwd valkey-{server,cli} postgres initdb psql pg_{basebackup,controldata,ctl,isready,rewind,waldump}
 link conda/sbin mosquitto
 # RabbitMQ's scripts look for Erlang on PATH.
 for program in rabbitmqctl rabbitmq-{server,diagnostics,plugins,queues,upgrade}; do
@@ -81,4 +82,9 @@ for program in rabbitmqctl rabbitmq-{server,diagnostics,plugins,queues,upgrade};
   printf '#!/bin/sh\nPATH="%s:$PATH" exec %s "$@"\n' "$prefix/conda/lib/rabbitmq/sbin:$prefix/conda/bin" "$program" >"$prefix/bin/$program"
   chmod +x "$prefix/bin/$program"
 done
+
+[ -x "$prefix/python/bin/pip" ] || python3 -m venv "$prefix/python"
+"$prefix/python/bin/pip" install --quiet --disable-pip-version-check 'patroni[etcd3,psycopg3]==4.1.5' pymongo==4.20.3 \
+  "$(dirname "$(realpath "$0")")/../../python"
+link python/bin patroni patronictl firedrill-driver-mongodb
 echo "installed; run: export PATH=$prefix/bin:\$PATH"

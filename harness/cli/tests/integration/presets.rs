@@ -137,7 +137,7 @@ fn outages_plan_on_every_preset_or_name_the_missing_key() {
     assert!(
         refused
             .iter()
-            .all(|name| ["mosquitto", "postgres", "valkey"].contains(name)),
+            .all(|name| ["mongodb", "mosquitto", "patroni", "postgres", "valkey"].contains(name)),
         "{refused:?}"
     );
 }

@@ -1,0 +1,27 @@
+description: A MongoDB replica set of three, with the official client's own failover
+install: "`micromamba install -c conda-forge mongodb`, or scenarios/systems/install.sh in firedrill's repository"
+system:
+  kind: command
+  nodes: 3
+  listens: { client: 27017 }
+  command:
+    - mongod
+    - --replSet=firedrill
+    - --dbpath={disk}
+    - --bind_ip_all
+    - --nounixsocket
+    - --wiredTigerCacheSizeGB=0.25
+    # By default a stopping member first gives its clients 15 s to leave.
+    - --setParameter=shutdownTimeoutMillisForSignaledShutdown=1000
+  ready: { tcp: client }
+  driver: [firedrill-driver-mongodb]
+  # The client connects to the names that the members announce.
+  driver_network: nodes
+  guarantee: [exactly_once]
+load:
+  - put: { keys: 4, size: 256B }
+    rate: 100/s
+    probe: 50/s
+steady_state: { for: 3s, timeout: 60s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
+settle: { stable_for: 3s, timeout: 60s }
+drain_timeout: 30s
