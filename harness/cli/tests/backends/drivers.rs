@@ -163,7 +163,10 @@ pub(super) fn live_driver_test_finds_a_changed_body() {
 }
 
 pub(super) fn driver_on_the_nodes_network_uses_host_names_and_gets_the_faults() {
-    let steps = json!([{ "at": "0s", "reset": { "from": "all", "to": "all", "plane": "client" }, "heal_after": "1s" }]);
+    let steps = json!([
+        { "at": "0s", "reset": { "from": "all", "to": "all", "plane": "client" }, "heal_after": "1s" },
+        { "at": "2s", "connections": { "to": "all", "max": 100 }, "heal_after": "100ms" },
+    ]);
     let scenario = scenario("by-name,at_least_once,unordered", steps)
         .role("http 0.0.0.0:7000")
         .system(json!({ "driver_network": "nodes", "listens": { "client": 7000 } }))
