@@ -397,9 +397,8 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
     let is_stopped = has_failed_fast(&analysis.history);
     let is_overloaded = overload.is_some();
     if driver_failure(&analysis.history).is_some() {
-        // The rest are its consequences. An overload may have stalled it.
+        // The rest are its consequences.
         failures.truncate(causes);
-        failures.extend(overload.take().map(|cause| (Exit::Inconclusive, cause)));
     } else if is_stopped {
         failures.truncate(causes);
         failures.extend(failed_fast::reasons(analysis));
@@ -409,6 +408,9 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
         .into_iter()
         .partition(|(exit, _)| is_overloaded && *exit == Exit::Inconclusive);
     failures.extend(rest);
+    // An overload may have stalled the driver.
+    let stalled = overload.take_if(|_| driver_failure(&analysis.history).is_some());
+    failures.extend(stalled.map(|cause| (Exit::Inconclusive, cause)));
     if let Some(cause) = overload.take_if(|_| !consequences.is_empty()) {
         let mut listed: Vec<String> = consequences.into_iter().map(|(_, reason)| reason).collect();
         if listed.len() > CONSEQUENCES_LISTED + 1 {
