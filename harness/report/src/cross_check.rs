@@ -26,26 +26,36 @@ struct Silence {
 
 /// Describes each node that answered requests while it was dead, frozen or cut off from clients.
 ///
-/// Only `answered_by` counts. The node that the workload chose proves nothing, because a client may go elsewhere.
+/// Only `answered_by` counts. The node that the workload chose proves nothing, because a client may go elsewhere. A
+/// driver's answer without a node is impossible only while no node can answer.
 pub(crate) fn impossible_answers(history: &History, system: &SystemView) -> Vec<String> {
     let silences = silences(history, system);
     let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
     let clock_error = Duration::from_nanos(clock_error.unwrap_or(0));
     let mut found: BTreeMap<&str, (usize, (Nanos, &Silence))> = BTreeMap::new();
-    let mut answering = system.attempt_counts().filter_map(|(it, _)| it.answered_by.as_deref());
-    if !answering.any(|node| silences.contains_key(node)) {
+    let nodes = driver_nodes(system);
+    let suspects = |answered_by: Option<&str>| match answered_by {
+        Some(node) => silences.get_key_value(node).map(|it| std::slice::from_ref(it.0)),
+        None => Some(&nodes[..]).filter(|all| !all.is_empty() && all.iter().all(|it| silences.contains_key(it))),
+    };
+    let mut answers = system.attempt_counts();
+    if !answers.any(|(it, _)| suspects(it.answered_by.as_deref()).is_some()) {
         return Vec::new();
     }
     let is_served = |it: &Attempt<'_>| it.outcome == Outcome::Ok && it.class.is_load(it.session);
     for attempt in system.attempts().filter(is_served) {
-        let Some((node, silences)) = attempt.answered_by.as_deref().and_then(|it| silences.get_key_value(it)) else {
+        let Some(suspects) = suspects(attempt.answered_by.as_deref()) else {
             continue;
         };
         let (sent, done) = (attempt.sent.minus(clock_error), attempt.done.plus(clock_error));
-        if let Some(silence) = silences
-            .iter()
-            .find(|it| it.during.start < sent && done < it.during.end)
+        let silence_of = |node: &&str| {
+            let mut silences = silences[*node].iter();
+            silences.find(|it| it.during.start < sent && done < it.during.end)
+        };
+        if suspects.iter().all(|node| silence_of(node).is_some())
+            && let Some(silence) = silence_of(&suspects[0])
         {
+            let node = if let [only] = suspects { only } else { "a node" };
             let (count, first) = found.entry(node).or_insert((0, (done, silence)));
             *count += 1;
             *first = std::cmp::min_by_key(*first, (done, silence), |it| it.0);
@@ -65,6 +75,16 @@ pub(crate) fn impossible_answers(history: &History, system: &SystemView) -> Vec<
         )
     };
     found.into_iter().map(describe).collect()
+}
+
+/// Returns the nodes of a system with a driver, if the run started them and so knows them all.
+fn driver_nodes(system: &SystemView) -> Vec<&str> {
+    let mut first_changes = BTreeMap::new();
+    for process in system.processes.iter().filter(|_| system.guarantee.is_some()) {
+        first_changes.entry(&*process.node).or_insert(&process.change);
+    }
+    let is_complete = first_changes.values().all(|it| **it == ProcessChange::Started);
+    first_changes.into_keys().filter(|_| is_complete).collect()
 }
 
 /// Returns the times in which each node cannot have answered.

@@ -200,6 +200,8 @@ impl Overload {
     /// Returns whether the host's delays can account for the whole excess of a budget.
     fn explains(&self, expr: &Expr, budget: &BudgetResult) -> bool {
         match (expr.metric.unit, budget.actual.low()) {
+            // As with `lost-acked`, a slow host does not excuse a proven loss.
+            _ if expr.metric.name == "lost" => false,
             (Unit::Millis, Some(low)) => expr.holds((low - self.delay_ms(low)).max(0.0)),
             (Unit::Ratio, Some(_)) => is_within(expr, budget, self.starved_share()),
             _ => self.is_severe(),

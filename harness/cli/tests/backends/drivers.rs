@@ -153,13 +153,26 @@ pub(super) fn live_driver_test_finds_a_changed_body() {
     });
     for (traits, exit, line) in [
         ("correct", 0, "passed   the consumer has them"),
-        ("truncates", 7, "FAILED   ReadLog returns them in order: only 0 of 3"),
+        // The changed canary counts as an item.
+        ("truncates", 7, "FAILED   ReadLog returns them in order: it returned 4"),
         ("queue,truncates", 7, "FAILED   the consumer has them"),
     ] {
         let bench = Bench::new();
         let mut test = bench.firedrill(&["driver", "test", "--address", &address, "--"]);
         assert_output(&test.args(command(traits)).output().unwrap(), exit, &[line]);
     }
+    let bench = Bench::new();
+    let mut test = bench.firedrill(&[
+        "driver",
+        "test",
+        "--address",
+        &address,
+        "--address",
+        "127.0.0.1:1",
+        "--",
+    ]);
+    let output = test.args(command("correct")).output().unwrap();
+    assert_output(&output, 7, &["FAILED   puts through each node"]);
 }
 
 pub(super) fn driver_on_the_nodes_network_uses_host_names_and_gets_the_faults() {
@@ -177,6 +190,13 @@ pub(super) fn driver_on_the_nodes_network_uses_host_names_and_gets_the_faults() 
         .bench
         .read("out/systems/main/driver.log");
     assert!(log.contains("idle: Err(ConnectionReset)"), "{log}");
+}
+
+pub(super) fn driver_that_bypasses_a_cut_is_inconclusive() {
+    for traits in ["bypasses", "bypasses,routes"] {
+        let steps = json!([{ "at": "0s", "isolate": { "target": "all", "plane": "client" }, "heal_after": "1s" }]);
+        scenario(traits, steps).expect(5, &["although it was confirmed cut off from clients"]);
+    }
 }
 
 pub(super) fn password_reaches_the_driver_but_not_the_run_directory() {

@@ -133,7 +133,13 @@ impl Broker {
         }
         let timeout = Duration::from_millis(request.timeout_ms.into());
         let attempt = async {
-            let address = self.address(&request.node, &request.address);
+            let mut address = self.address(&request.node, &request.address);
+            if self.has("bypasses") {
+                let first = lock(&self.state).nodes[0].clone();
+                // Some traffic still meets the fault.
+                tokio::spawn(async move { tokio::time::timeout(timeout, touch(&first.address, b"")).await });
+                address.clone_from(&first.direct["client"]);
+            }
             let send = || touch(&address, &request.body);
             if self.has("retries") {
                 tokio::join!(send(), send()).0
@@ -219,6 +225,7 @@ impl Driver for Broker {
         (state.nodes, state.password) = (request.nodes, request.credentials.unwrap_or_default().password);
         Ok(Response::new(DriverFeatures {
             credentials: self.has("leaks"),
+            routes: self.has("routes"),
             consumes: true,
             reads: !self.has("queue"),
             reports_status: true,

@@ -181,6 +181,7 @@ fn tests() -> Vec<Test> {
         lost_replica_is_inconclusive,
         node_needs_a_replica_if_the_leader_may_miss_one,
         stall_below_the_configured_limit_is_tolerated,
+        driver_that_bypasses_a_cut_is_inconclusive,
         live_driver_test_finds_a_changed_body,
         password_reaches_the_driver_but_not_the_run_directory,
         unusable_driver_or_guarantee_is_not_blamed_on_the_system);

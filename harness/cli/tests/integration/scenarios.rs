@@ -323,3 +323,12 @@ fn every_operation_has_a_migration_scenario() {
         "no scenario in chat/migration/, systems/ or kubernetes/ has {missing:?}"
     );
 }
+
+#[test]
+fn scenario_of_the_tutorial_passes() {
+    let tutorial = std::fs::read_to_string(root().join("docs/tutorial.md")).unwrap();
+    let (_, rest) = tutorial.split_once("```yaml\n").unwrap();
+    let (yaml, _) = rest.split_once("```").unwrap();
+    let output = crate::common::Bench::new().run(yaml, &["--backend", "sim"]);
+    crate::common::assert_output(&output, 0, &["freeze"]);
+}

@@ -383,6 +383,7 @@ struct Case {
     from_start: bool,
     /// The guarantee allows loss if there is a budget for it.
     lost_max: Option<u64>,
+    drain_timeout_s: u32,
     send: String,
     step: String,
 }
@@ -393,6 +394,7 @@ impl Case {
             bug,
             from_start: false,
             lost_max: None,
+            drain_timeout_s: 10,
             send: send.to_owned(),
             step: step.to_owned(),
         }
@@ -402,6 +404,7 @@ impl Case {
         let Self {
             bug,
             from_start,
+            drain_timeout_s,
             send,
             step,
             ..
@@ -418,7 +421,7 @@ impl Case {
              system: {{ kind: known_sessions, nodes: 3, name: '{name}', bug: {bug:?}, from_start: {from_start}, allows_loss: {allows_loss} }}\n\
              load: [{{ send: {{ {send} }}, rate: {rate}/s, probe: 5/s }}]\n\
              steady_state: {{ for: 2s, timeout: 6s, require: ['send.success >= 99%', 'deliver.success >= 99%'] }}\n\
-             steps: [{{ at: 7s, {step} }}]\nsettle: {{ stable_for: 2s, timeout: 15s }}\ndrain_timeout: 10s\n\
+             steps: [{{ at: 7s, {step} }}]\nsettle: {{ stable_for: 2s, timeout: 15s }}\ndrain_timeout: {drain_timeout_s}s\n\
              expect: {{ slo: ['deliver.lost <= {lost_max}'] }}\n"
         );
         let controller = Controller::new();
@@ -559,6 +562,19 @@ async fn allowed_loss_does_not_excuse_a_user_who_gets_nothing() {
         let is_named = outcome.reasons.iter().any(|it| it.contains("liveness is violated"));
         assert!(is_named, "{bug:?}: {:?}", outcome.reasons);
     }
+}
+
+#[tokio::test]
+async fn allowed_loss_passes_with_a_short_drain() {
+    let case = Case {
+        from_start: true,
+        lost_max: Some(1000),
+        drain_timeout_s: 1,
+        ..Case::new(Bug::ForgetsOffline, DIRECT, DISCONNECT)
+    };
+    let (outcome, _) = case.run(1).await;
+    assert_eq!(exit(&outcome), Exit::Pass, "{:?}", outcome.reasons);
+    assert!(lost(&outcome).value() > Some(0.0));
 }
 
 #[tokio::test]

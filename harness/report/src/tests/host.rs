@@ -210,3 +210,14 @@ fn failed_driver_is_listed_before_an_overload() {
         assert_eq!(analysis.blames_host, is_blamed);
     }
 }
+
+#[test]
+fn overload_does_not_excuse_a_loss() {
+    let script = with_plan(script(), "/expect/slo", json!(["deliver.lost < 1"]));
+    let analysis = on_host(&script, "send.downtime < 60s", &starved(), |events| {
+        let first = events.iter().position(|it| matches!(it, Event::Delivered(_)));
+        events.remove(first.unwrap());
+    });
+    let lost = analysis.budgets.iter().find(|it| it.expr.contains("lost")).unwrap();
+    assert_eq!(lost.verdict, BudgetVerdict::Fail, "{lost:?}");
+}

@@ -116,8 +116,7 @@ impl Client {
         match response.outcome() {
             Outcome::Ok => {
                 pick.into_iter().for_each(|pick| pick.succeeded());
-                // A driver that names no node may have ignored the one that it was given.
-                AttemptResult::ok(response.position, named.map(|node| node.name.clone()))
+                AttemptResult::ok(response.position, node)
             }
             Outcome::Failed => AttemptResult::failed(CallFailure::refused(shorten(&response.error))),
             Outcome::Unknown | Outcome::Unspecified => {

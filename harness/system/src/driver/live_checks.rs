@@ -48,6 +48,9 @@ pub async fn run(command: &[String], nodes: Vec<DriverNode>, access: &Access, id
     let all = async {
         if has_logs {
             checks.logs(&*client).await?;
+        } else {
+            let why = "the driver sets neither `reads` nor `consumes`";
+            (checks.report)("puts can be found again", CheckResult::Skipped(why));
         }
         if let Some(sessions) = &sessions {
             checks.sessions(&**sessions).await?;
@@ -83,8 +86,8 @@ impl Checks<'_> {
     }
 
     /// Returns the `number`th write. No earlier test has used its item.
-    fn write(&self, log: &str, number: u32) -> Put {
-        let item = u64::from(self.id) << 8 | u64::from(number);
+    fn write(&self, log: &str, number: usize) -> Put {
+        let item = u64::from(self.id) << 16 | number as u64;
         Put {
             log: log.to_owned(),
             item,
@@ -124,21 +127,26 @@ impl Checks<'_> {
             let subscribed = self.wait_for("no put and Drain had succeeded", is_subscribed).await;
             self.check("the consumer subscribes", subscribed)?;
         }
-        let writes = [1, 2, 3].map(|number| self.write(&log, number));
+        let node_count = self.driver.nodes.len();
+        let writes = Vec::from_iter((1..=node_count.max(3)).map(|number| self.write(&log, number)));
+        let canary = payload::hash(&self.write(&log, 0).body);
         let mut positions = Vec::new();
         let put_all = async {
-            for write in &writes {
-                let result = client.put(write, &Route::default()).await.result;
+            for (index, write) in writes.iter().enumerate() {
+                let result = client.put(write, &Route::pinned(index % node_count)).await.result;
                 positions.push(result.map_err(|failure| failure.reason)?);
             }
             Ok(())
         };
         let acknowledged = put_all.await;
-        self.check("puts are acknowledged", acknowledged)?;
+        self.check("puts through each node are acknowledged", acknowledged)?;
         if client.reads() {
             let read = client.read(&log, TIMEOUT).await.result;
             let compared = read.map_err(|failure| failure.reason).and_then(|items| {
-                let stored = &items[items.len().saturating_sub(writes.len())..];
+                let stored = Vec::from_iter(items.iter().skip_while(|it| it.hash == canary));
+                if stored.len() != writes.len() {
+                    return Err(format!("it returned {} items for {} puts", stored.len(), writes.len()));
+                }
                 let expected = writes.iter().zip(positions);
                 let matches = stored.iter().zip(expected).filter(|(item, (write, position))| {
                     item.hash == payload::hash(&write.body) && position.is_none_or(|it| it == item.position)
@@ -184,7 +192,7 @@ impl Checks<'_> {
         };
         let connected = connected.await.map_err(|failure| failure.reason);
         self.check("two sessions connect, to the first and the last node", connected)?;
-        let [direct, held, unsent] = [4, 5, 6].map(|number| self.write(&sessions[1].inbox, number));
+        let [direct, held, unsent] = [1, 2, 3].map(|number| self.write(&sessions[1].inbox, number << 8));
         let send = async |write| client.send(sender, write, TIMEOUT).await;
 
         let delivered = match send(&direct).await {

@@ -22,7 +22,7 @@ use crate::{Route, client::Put, payload};
 /// The lowest ID of a marker. No operation has such an ID.
 pub(super) const FIRST: u64 = 1 << 63;
 /// How long no message must arrive after the markers, because not every system keeps their order.
-const QUIET: Duration = Duration::from_secs(2);
+pub(super) const QUIET: Duration = Duration::from_secs(2);
 /// How long [`confirm_losses`] waits for the logins, and for the quiet.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 /// It gives up on the remaining markers when none has arrived for this long.

@@ -304,7 +304,9 @@ impl Workload for MessagingWorkload {
                         .spawn_on(markers::flush(Arc::clone(shared)), self.listeners.handle());
                 }
             }
-            if clock.now() >= deadline {
+            // The quiet after the markers is the harness's wait, so it is not taken from the system's time.
+            let quiet = markers::QUIET * u32::from(!self.flush.is_empty());
+            if clock.now() >= deadline.plus(quiet) {
                 return false;
             }
             clock.sleep(POLL_INTERVAL).await;

@@ -127,11 +127,10 @@ async fn send(shared: &Shared, (slot, inbox): (usize, usize), intent: &Intent, m
             let sessions = shared.population.inboxes[inbox].subscribers.iter().copied();
             lock(&shared.deliveries).register(intent.id, intent.intended, sessions.map(session_number));
         });
-        shared.node_name(link.node).inspect(|node| route.set_node(node));
-        AttemptResult {
-            result: shared.sessions.send(link.connection, message, policy.timeout).await,
-            answered_by: None,
-        }
+        let node = shared.node_name(link.node).inspect(|node| route.set_node(node));
+        let result = shared.sessions.send(link.connection, message, policy.timeout).await;
+        let answered_by = node.filter(|_| result.is_ok()).map(str::to_owned);
+        AttemptResult { result, answered_by }
     };
     let result = engine.perform_routed(intent, policy, &route, shared.client.idempotent(), attempt);
     if result.await.is_ok() {
