@@ -17,7 +17,7 @@ use firedrill_workload::{
 use tokio::sync::watch;
 use tonic::Code;
 
-use super::{Driver, GROUP, call_failed, sessions::Sessions, shorten};
+use super::{Driver, GROUP, TEXT_MAX, call_failed, sessions::Sessions, shorten};
 
 const SET_UP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -251,7 +251,9 @@ impl Consumer for DriverConsumer {
         let consume = async move {
             let mut messages = rpc.consume(ConsumeRequest {}).await?.into_inner();
             while let Some(message) = messages.message().await? {
-                sink(shorten(&message.log), &message.body, message.position);
+                // Not redacted: a short password could be part of the name, and the checks compare it.
+                let log = message.log.chars().take(TEXT_MAX).collect();
+                sink(log, &message.body, message.position);
                 received.send_modify(|count| *count += 1);
             }
             Ok("ended the Consume stream".to_owned())
