@@ -4,7 +4,8 @@
 //! regardless of earlier outcomes, and its latency is measured from that time.
 //!
 //! For a system that stores items or serves requests, implement [`client::OpClient`] and use [`items::ItemWorkload`].
-//! For one with sessions and deliveries, add a [`messaging::SessionClient`] and use [`messaging::MessagingWorkload`].
+//! For one with sessions and deliveries, use [`messaging::MessagingWorkload`], with a [`messaging::SessionClient`] or, if
+//! it has operations of its own, a [`messaging::Service`].
 //! For any other, implement [`Workload`]: a [`dispatcher::Dispatcher`] releases operations on schedule, an
 //! [`engine::Engine`] retries and records them, and long-lived clients register as [`messaging::ClientFaults`] to take part
 //! in client faults.

@@ -249,7 +249,7 @@ impl Run {
                 if drained {
                     break;
                 }
-                if remaining.is_zero() {
+                if self.clock.now() >= deadline {
                     let pending = self.deployments[index].workload.pending();
                     let text =
                         format!("{pending} deliveries were still pending {timeout:?} after the workload stopped");

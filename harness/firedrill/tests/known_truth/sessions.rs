@@ -27,7 +27,7 @@ use firedrill::{
         Balancer, LoadSpec, Workload,
         client::{AttemptResult, CallFailure, OpClient, Put},
         items::ItemConfig,
-        messaging::{ConnectionEvent, EventSink, MessagingWorkload, Session, SessionClient},
+        messaging::{self, ConnectionEvent, EventSink, MessagingWorkload, Session, SessionClient},
         payload,
     },
 };
@@ -313,7 +313,7 @@ impl System for InMemory {
             state: Mutex::default(),
         });
         lock(&BROKERS).insert(self.0.name.clone(), Arc::clone(&broker));
-        Ok(Box::new(MessagingWorkload::new(ItemConfig {
+        let service = messaging::Broker::new(ItemConfig {
             system: self.name().to_owned(),
             number: context.number,
             loads: loads.to_vec(),
@@ -322,7 +322,8 @@ impl System for InMemory {
             recorder: context.recorder,
             clock: context.clock,
             streams: context.streams,
-        })?))
+        })?;
+        Ok(Box::new(MessagingWorkload::new(service)?))
     }
 }
 

@@ -42,7 +42,7 @@ use firedrill_workload::{
     LoadSpec, RequestSpec, Workload,
     client::OpClient,
     items::{ItemConfig, ItemWorkload},
-    messaging::MessagingWorkload,
+    messaging::{Broker, MessagingWorkload},
 };
 
 use self::{layout::Layout, members::Members, terms::InferredTerms};
@@ -286,7 +286,7 @@ impl System for Command {
             streams: context.streams,
         };
         Ok(match loads.iter().any(|load| load.class == Class::Send) {
-            true => Box::new(MessagingWorkload::new(config)?),
+            true => Box::new(MessagingWorkload::new(Broker::new(config)?)?),
             false => Box::new(ItemWorkload::new(config)?),
         })
     }

@@ -65,7 +65,7 @@ impl ClientFaults {
     }
 
     /// Waits for a restart that selects the device. Can be cancelled.
-    pub async fn restarted(&mut self) {
+    pub(super) async fn restarted(&mut self) {
         while self.restart.changed().await.is_ok() {
             if self.acknowledge_restart() {
                 return;
@@ -83,7 +83,7 @@ impl ClientFaults {
     }
 
     /// Returns whether a new pause selects the device, and acknowledges one that does not.
-    pub fn must_pause(&mut self) -> bool {
+    fn must_pause(&mut self) -> bool {
         if !self.pause.has_changed().unwrap_or(false) {
             return false;
         }
@@ -116,7 +116,7 @@ impl ClientFaults {
     }
 
     /// Returns whether a new disconnect selects the device, and acknowledges one that does not.
-    pub fn must_disconnect(&mut self) -> bool {
+    fn must_disconnect(&mut self) -> bool {
         if !self.disconnect.has_changed().unwrap_or(false) {
             return false;
         }

@@ -1,336 +1,233 @@
 //! The workload for messaging systems: users whose devices hold sessions, and send to each other or to topics.
 //!
-//! [`DeliveryTracker`] and [`ClientFaults`] also serve workloads with a session protocol of their own.
+//! [`MessagingWorkload`] schedules the load, keeps every [`Device`] connected, applies the client faults and tracks
+//! pending deliveries. A [`Service`] supplies the users and the protocol. [`Broker`] is the one for a [`SessionClient`],
+//! such as a driver.
 
-mod client;
+mod broker;
 mod deliveries;
 mod faults;
-mod markers;
-mod population;
-mod sender;
 mod session;
+mod source;
+mod traffic;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, atomic::AtomicU64},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use firedrill_core::{
-    base::{Nanos, lock},
-    history::{Class, Subject},
-};
-use tokio::{sync::Semaphore, task::JoinSet};
+use async_trait::async_trait;
+use firedrill_core::base::lock;
+use tokio::task::JoinSet;
 
 pub use self::{
-    client::{ConnectionEvent, EventSink, Session, SessionClient},
+    broker::{Broker, ConnectionEvent, EventSink, Session, SessionClient},
     deliveries::DeliveryTracker,
     faults::{ClientFault, ClientFaults},
-};
-use self::{
-    markers::Markers,
-    population::{Population, session_number},
-    session::SessionState,
+    session::{Device, Ended},
+    source::{Op, Source},
+    traffic::{Traffic, session_number},
 };
 use crate::{
-    Balancer, LoadSpec, Progress, ReadBackSummary, RetrySpec, UserTrackers, Workload, WorkloadControl, WorkloadError,
-    WorkloadStats,
-    client::OpClient,
+    Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError, WorkloadStats,
     dispatcher::{Dispatcher, Executor},
-    engine::{Engine, Intent},
-    items::ItemConfig,
 };
 
-/// Reconnect backoff with full jitter, like a real client's.
-pub const RECONNECT: RetrySpec = RetrySpec {
-    attempts: u32::MAX,
-    base_ms: 50,
-    cap_ms: 2000,
-    budget_percent: 0,
-    budget_per_s: 0,
-    back_off: true,
-    budget: true,
-};
-/// The error of a send while its session has no connection.
-const NOT_CONNECTED: &str = "not connected";
-/// Concurrent logins before the load. Later ones are not limited, so a storm is real.
-const FIRST_LOGINS_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A workload of `send` loads on a [`SessionClient`].
-pub struct MessagingWorkload {
-    executor: Executor,
-    /// Runs the sessions.
-    listeners: Executor,
-    number: u16,
-    shared: Arc<Shared>,
-    dispatcher: Option<Dispatcher>,
-    sessions: JoinSet<()>,
-    monitors: JoinSet<()>,
-    /// Has one task once the drain has begun to send markers.
-    flush: JoinSet<()>,
+/// One messaging system's part of the workload. The methods are called in the order in which they are declared, and
+/// those that [`Workload`] has too mean the same.
+#[async_trait]
+pub trait Service: Send + Sync {
+    /// Returns the state that it shares with the workload.
+    fn traffic(&self) -> &Arc<Traffic>;
+
+    /// Connects the run's user trackers.
+    fn track_users(&mut self, trackers: &UserTrackers);
+
+    /// Creates the accounts, and returns the devices. A device's index is its *slot*.
+    ///
+    /// # Errors
+    /// Fails if an account cannot be created.
+    async fn set_up(&mut self, executors: &Executors) -> Result<Vec<Box<dyn Device>>, WorkloadError>;
+
+    /// Returns how long the first connections may make no progress.
+    fn start_timeout(&self) -> Duration;
+
+    /// Completes the setup, once all devices are connected.
+    ///
+    /// # Errors
+    /// Fails if that does not succeed within its time limits.
+    async fn prepare(&mut self, _executors: &Executors) -> Result<(), WorkloadError> {
+        Ok(())
+    }
+
+    /// Starts any work that follows no schedule, and returns the rest.
+    ///
+    /// # Errors
+    /// Fails if a load is invalid.
+    fn start(&mut self, executors: &Executors) -> Result<Vec<Source>, WorkloadError>;
+
+    /// Returns the nodes that pass their health checks, if it checks any.
+    fn nodes_serving(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
+    /// Ends the work that follows no schedule.
+    async fn stop_sending(&mut self);
+
+    /// Returns whether a run that never reached its steady state is still drained.
+    fn drains_unsteady(&self) -> bool {
+        false
+    }
+
+    /// Waits until the system has nothing left to deliver. Returns false on timeout.
+    async fn drain(&mut self, executors: &Executors, timeout: Duration) -> bool;
+
+    /// Gathers the evidence that tells a lost message from a late one.
+    ///
+    /// # Errors
+    /// Fails if the system does not confirm it.
+    async fn fence(&mut self, executors: &Executors) -> Result<(), WorkloadError>;
+
+    /// Reads the stored messages, if the system keeps them.
+    async fn read_back(&mut self, _executors: &Executors) -> ReadBackSummary {
+        ReadBackSummary::default()
+    }
+
+    /// Ends its own tasks at once. Can be called at any stage.
+    async fn shut_down(&mut self);
 }
 
-struct Shared {
-    engine: Arc<Engine>,
-    client: Arc<dyn OpClient>,
-    sessions: Arc<dyn SessionClient>,
-    loads: Vec<LoadSpec>,
-    labels: BTreeMap<String, String>,
-    /// The longest timeout of the loads. A delivery is overdue this long after its acknowledgement.
-    timeout: Duration,
-    population: Population,
-    /// By slot.
-    states: Vec<SessionState>,
-    first_logins: Semaphore,
-    deliveries: Mutex<DeliveryTracker>,
-    /// When the last message arrived, in nanoseconds.
-    last_delivery: AtomicU64,
-    markers: Markers,
+/// Where a messaging workload's tasks run.
+#[derive(Debug)]
+pub struct Executors {
+    /// Sends the load.
+    pub load: Executor,
+    /// Runs the devices, at a lower priority.
+    pub devices: Executor,
+}
+
+/// All loads on one messaging system.
+pub struct MessagingWorkload {
+    service: Box<dyn Service>,
+    traffic: Arc<Traffic>,
+    executors: Executors,
+    dispatcher: Option<Dispatcher>,
+    sessions: JoinSet<()>,
+    /// The number of devices that belong to users.
+    total: u64,
 }
 
 impl MessagingWorkload {
     /// Creates the workload without starting it.
     ///
     /// # Errors
-    /// Fails if a load is not a valid `send` load, if the client has no sessions, or if threads cannot be started.
-    pub fn new(config: ItemConfig) -> Result<Self, WorkloadError> {
-        let invalid = |problem: &str| WorkloadError::Invalid(problem.to_owned());
-        let is_valid = |it: &LoadSpec| it.class == Class::Send && it.users >= it.topics.max(2) && it.devices > 0;
-        if !config.loads.iter().all(is_valid) {
-            return Err(invalid(
-                "every load must be a `send` with two users, a device, and a user for each topic",
-            ));
-        }
-        let sessions = config.client.sessions().ok_or_else(|| {
-            invalid(
-                "a `send` load needs a driver with the feature `sessions`; use a `put` load, or see docs/drivers.md",
-            )
-        })?;
-        // A single node gets all the load, whatever its health.
-        let nodes = config.client.balancer().map(|it| it.names().len()).filter(|it| *it > 1);
-        let has_probe = config.loads.iter().any(|load| load.probe.is_some());
-        let probes = if has_probe {
-            members(&*config.client).len().max(1)
-        } else {
-            0
-        };
-        let population = Population::new(&config.loads, probes, nodes.unwrap_or(0), &config.streams);
-        let timeout_ms = config.loads.iter().map(|load| load.op_timeout_ms).max();
-        let shared = Shared {
-            engine: Engine::new(
-                &config.system,
-                config.number,
-                config.recorder,
-                config.clock,
-                config.streams,
-            ),
-            client: config.client,
-            sessions,
-            loads: config.loads,
-            labels: config.labels,
-            timeout: Duration::from_millis(timeout_ms.unwrap_or_default()),
-            states: population.members.iter().map(|_| SessionState::default()).collect(),
-            population,
-            first_logins: Semaphore::new(FIRST_LOGINS_MAX),
-            deliveries: Mutex::default(),
-            last_delivery: AtomicU64::new(0),
-            markers: Markers::default(),
-        };
+    /// Fails if threads cannot be started.
+    pub fn new(service: impl Service + 'static) -> Result<Self, WorkloadError> {
+        let traffic = Arc::clone(service.traffic());
         Ok(Self {
-            executor: Executor::new(&config.clock)?,
-            listeners: Executor::for_listeners(&config.clock)?,
-            number: config.number,
-            shared: Arc::new(shared),
+            service: Box::new(service),
+            executors: Executors {
+                load: Executor::new(&traffic.engine.clock)?,
+                devices: Executor::for_listeners(&traffic.engine.clock)?,
+            },
+            traffic,
             dispatcher: None,
             sessions: JoinSet::new(),
-            monitors: JoinSet::new(),
-            flush: JoinSet::new(),
+            total: 0,
         })
     }
-}
 
-/// Returns the indexes of the nodes that are members now. There are none if the client chooses the nodes.
-fn members(client: &dyn OpClient) -> Vec<usize> {
-    let present = |it: &Balancer| Vec::from_iter((0..it.names().len()).filter(|node| !it.health(*node).is_absent));
-    client.balancer().map(present).unwrap_or_default()
-}
-
-impl Shared {
-    /// Returns the states of the loads' sessions.
-    fn users(&self) -> &[SessionState] {
-        &self.states[..self.population.monitors.start]
-    }
-
-    fn connected(&self) -> usize {
-        self.users().iter().filter(|it| it.link().is_some()).count()
-    }
-
-    fn pending(&self) -> u64 {
-        lock(&self.deliveries).pending()
-    }
-
-    /// Returns the slots of the sessions with pending deliveries.
-    fn lacking(&self) -> BTreeSet<usize> {
-        let sessions = lock(&self.deliveries).waiting_sessions();
-        let slots = 0..self.states.len();
-        slots.filter(|slot| sessions.contains(&session_number(*slot))).collect()
-    }
-
-    fn nodes(&self) -> Vec<usize> {
-        members(&*self.client)
-    }
-
-    fn node_of(&self, slot: usize) -> Option<usize> {
-        self.states[slot].link()?.node
-    }
-
-    fn node_name(&self, node: Option<usize>) -> Option<&str> {
-        Some(&self.client.balancer()?.names()[node?])
-    }
-
-    fn intent(&self, slot: usize, class: Class, intended: Nanos) -> Intent {
-        let inbox = &self.population.inboxes[self.population.members[slot].inbox];
-        Intent {
-            id: self.engine.next_id(),
-            session: session_number(slot),
-            class,
-            shard: self.client.shard_of(&inbox.address),
-            groups: self.labels.clone(),
-            probe: false,
-            intended,
-            subject: Subject::Nothing,
-        }
-    }
-}
-
-#[async_trait::async_trait]
-impl Workload for MessagingWorkload {
-    fn track_users(&mut self, trackers: &UserTrackers) {
-        let engine = &self.shared.engine;
-        if let Some(tracker) = trackers.get(&engine.system) {
-            (0..self.shared.users().len())
-                .for_each(|slot| tracker.add_anonymous_user(self.number, session_number(slot)));
-            engine.track_users(Arc::clone(tracker));
-        }
-    }
-
-    async fn prepare(&mut self) -> Result<(), WorkloadError> {
-        let (shared, clock) = (&self.shared, self.shared.engine.clock);
-        let all = Vec::from_iter(shared.population.members.iter().map(|it| it.session.clone()));
-        shared.sessions.set_up(&all).await.map_err(WorkloadError::Incomplete)?;
-        let weak = Arc::downgrade(shared);
-        let sink = move |connection, event: ConnectionEvent<'_>| {
-            weak.upgrade().map_or(Ok(()), |it| it.on_event(connection, event))
-        };
-        shared.sessions.listen(Box::new(sink));
-        for slot in 0..shared.population.monitors.end {
-            self.sessions
-                .spawn_on(session::run(Arc::clone(shared), slot), self.listeners.handle());
-        }
-        let (timeout, mut most, mut since) = (shared.sessions.start_timeout(), 0, clock.now());
-        while let Some(waiting) = shared.users().iter().find(|it| it.link().is_none()) {
-            if shared.connected() > most {
-                (most, since) = (shared.connected(), clock.now());
+    async fn wait_until_connected(&self) -> Result<(), WorkloadError> {
+        let (traffic, clock) = (&self.traffic, self.traffic.engine.clock);
+        let (timeout, mut most, mut since) = (self.service.start_timeout(), 0, clock.now());
+        while traffic.connected() < self.total {
+            if traffic.connected() > most {
+                (most, since) = (traffic.connected(), clock.now());
             } else if clock.now().since(since) > timeout {
                 return Err(WorkloadError::TimedOut(format!(
-                    "only {most} of {} sessions logged in, and no more within `start_timeout` ({timeout:?}): {}",
-                    shared.users().len(),
-                    waiting.ended.borrow().1
+                    "only {most} of {} sessions logged in, and no more within {timeout:?}: {}",
+                    self.total,
+                    lock(&traffic.last_failure)
                 )));
             }
             clock.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
+}
+
+#[async_trait]
+impl Workload for MessagingWorkload {
+    fn track_users(&mut self, trackers: &UserTrackers) {
+        self.service.track_users(trackers);
+    }
+
+    async fn prepare(&mut self) -> Result<(), WorkloadError> {
+        for (slot, device) in self.service.set_up(&self.executors).await?.into_iter().enumerate() {
+            self.total += u64::from(device.identity().is_some());
+            let session = session::run(Arc::clone(&self.traffic), slot, device);
+            self.sessions.spawn_on(session, self.executors.devices.handle());
+        }
+        self.wait_until_connected().await?;
+        self.service.prepare(&self.executors).await
+    }
 
     async fn start(&mut self) -> Result<(), WorkloadError> {
-        for node in 0..self.shared.population.monitors.len() {
-            self.monitors.spawn_on(
-                markers::monitor(Arc::clone(&self.shared), node),
-                self.listeners.handle(),
-            );
-        }
-        self.dispatcher = Some(sender::start(&self.shared, &self.executor)?);
+        let sources = self.service.start(&self.executors)?;
+        self.dispatcher = Some(source::dispatch(sources, &self.traffic.engine, &self.executors.load)?);
         Ok(())
     }
 
     fn progress(&self) -> Progress {
-        let shared = &self.shared;
-        lock(&shared.deliveries).count_overdue(&shared.engine);
+        self.traffic.deliveries().count_overdue(&self.traffic.engine);
         Progress {
-            pending: shared.pending(),
-            sessions_connected: shared.connected() as u64,
-            sessions_total: shared.users().len() as u64,
-            nodes_serving: shared.client.balancer().map(Balancer::serving).unwrap_or_default(),
+            pending: self.pending(),
+            sessions_connected: self.traffic.connected(),
+            sessions_total: self.total,
+            nodes_serving: self.service.nodes_serving(),
             ..self.stats().progress()
         }
     }
 
     fn stats(&self) -> WorkloadStats {
-        self.shared.engine.stats()
+        self.traffic.engine.stats()
     }
 
     fn control(&self) -> Arc<WorkloadControl> {
-        Arc::clone(&self.shared.engine.control)
+        Arc::clone(&self.traffic.engine.control)
     }
 
     async fn stop_sending(&mut self) {
         self.dispatcher = None;
-        self.shared.engine.stop();
-        self.shared.engine.idle().await;
-        while self.monitors.join_next().await.is_some() {}
+        self.traffic.engine.stop();
+        self.service.stop_sending().await;
+        self.traffic.engine.idle().await;
     }
 
     fn pending(&self) -> u64 {
-        self.shared.pending()
+        self.traffic.pending()
     }
 
     fn drains_unsteady(&self) -> bool {
-        true
+        self.service.drains_unsteady()
     }
 
-    /// Waits until all sessions are connected and have every message. If the system may lose messages, it is enough that
-    /// new ones arrive.
     async fn drain(&mut self, timeout: Duration) -> bool {
-        let (shared, clock) = (&self.shared, self.shared.engine.clock);
-        let deadline = clock.now().plus(timeout);
-        loop {
-            if shared.connected() == shared.users().len() {
-                if shared.pending() == 0 || matches!(self.flush.try_join_next(), Some(Ok(()))) {
-                    return true;
-                } else if shared.sessions.allows_loss() && self.flush.is_empty() {
-                    self.flush
-                        .spawn_on(markers::flush(Arc::clone(shared)), self.listeners.handle());
-                }
-            }
-            // The quiet after the markers is the harness's wait, so it is not taken from the system's time.
-            let quiet = markers::QUIET * u32::from(!self.flush.is_empty());
-            if clock.now() >= deadline.plus(quiet) {
-                return false;
-            }
-            clock.sleep(POLL_INTERVAL).await;
-        }
+        self.service.drain(&self.executors, timeout).await
     }
 
-    /// A send that takes effect late has an unknown outcome, so there is nothing to fence.
     async fn fence(&mut self) -> Result<(), WorkloadError> {
-        self.flush.shutdown().await;
-        self.listeners
-            .run(markers::confirm_losses(Arc::clone(&self.shared)))
-            .await
+        self.service.fence(&self.executors).await
     }
 
     async fn read_back(&mut self) -> ReadBackSummary {
-        ReadBackSummary::default()
+        self.service.read_back(&self.executors).await
     }
 
     async fn shut_down(&mut self) {
         self.dispatcher = None;
-        self.shared.engine.stop();
-        self.shared.engine.abandon_open_attempts();
-        for tasks in [&mut self.sessions, &mut self.monitors, &mut self.flush] {
-            tasks.shutdown().await;
-        }
+        self.traffic.engine.stop();
+        self.service.shut_down().await;
+        self.sessions.shutdown().await;
+        self.traffic.engine.abandon_open_attempts();
     }
 }

@@ -70,7 +70,7 @@ use firedrill_system::{
     OperationProgress, OperatorTools, Releases, Sampler, Startup, System, SystemError, SystemSpec, Unsupported,
     WipeOutcome, WorkloadContext, capability,
 };
-use firedrill_workload::{LoadSpec, Workload};
+use firedrill_workload::{LoadSpec, Workload, messaging::MessagingWorkload};
 use target_service::client::{ChannelOptions, Channels, Client, DiscoveryServiceClient, EdgeClient};
 
 use self::{
@@ -82,7 +82,7 @@ use self::{
     layout::Layout,
     shard_map::ConversationShards,
 };
-use crate::workload::{ChatConfig, ChatWorkload, ClientGroup, client::ChatClient};
+use crate::workload::{ChatConfig, ChatService, ClientGroup, client::ChatClient};
 
 pub use self::settings::*;
 
@@ -385,7 +385,7 @@ impl System for Messaging {
                 self.client(EntryPoint::Nodes(client), direct, true)
             });
         let (groups, reader) = self.clients(layout_state, direct);
-        let workload = ChatWorkload::new(ChatConfig {
+        let service = ChatService::new(ChatConfig {
             system: self.name.clone(),
             number: context.number,
             loads: loads.to_vec(),
@@ -398,7 +398,7 @@ impl System for Messaging {
             clock: context.clock,
             streams: context.streams,
         });
-        Ok(Box::new(workload?))
+        Ok(Box::new(MessagingWorkload::new(service?)?))
     }
 
     fn leadership(&self) -> Result<&dyn Leadership, Unsupported> {

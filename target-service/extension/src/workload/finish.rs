@@ -7,7 +7,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{Nanos, lock},
+    base::Nanos,
     history::{Event, ReadBack, SessionChange},
 };
 use firedrill_workload::{
@@ -63,7 +63,7 @@ pub(super) async fn drain(chat: &Arc<ChatState>, timeout: Duration) -> bool {
     let recipients_known = resolve_group_recipients(chat, deadline).await;
     loop {
         let changed = chat.changed.notified();
-        let pending = chat.pending_deliveries();
+        let pending = chat.plan.traffic.pending();
         if recipients_known && pending == 0 && chat.settled.load(Ordering::Relaxed) == total {
             open_app::open_for_all_users(chat).await;
             return true;
@@ -91,17 +91,13 @@ async fn resolve_group_recipients(chat: &ChatState, deadline: Nanos) -> bool {
             let Some(item) = found.item else { continue };
             let pending = members.members_at(found.position).filter_map(|user| people.get(&user));
             let sessions = pending.flat_map(|person| chat.population.sessions_of(*person));
-            lock(&chat.deliveries).set_recipients(item, sessions);
+            chat.plan.traffic.deliveries().set_recipients(item, sessions);
         }
     }
     all_complete
 }
 
 impl ChatState {
-    fn pending_deliveries(&self) -> u64 {
-        lock(&self.deliveries).pending()
-    }
-
     /// Retries `call` until it succeeds or `deadline` passes, and then returns the last failure.
     pub(super) async fn retry_until<T, C, F>(&self, name: &str, deadline: Nanos, call: C) -> Result<T, CallFailure>
     where

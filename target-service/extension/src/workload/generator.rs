@@ -1,46 +1,16 @@
 //! The generator trait for load classes other than `send`. A generator produces one operation for each scheduled
 //! instant.
 
-use std::{future::Future, pin::Pin, sync::Arc};
+use std::{future::Future, sync::Arc};
 
 use firedrill_core::base::Nanos;
-use firedrill_workload::engine::{AttemptPolicy, Intent};
+use firedrill_workload::engine::AttemptPolicy;
+pub(super) use firedrill_workload::messaging::Op;
 use rand::Rng as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 
 use super::ChatState;
-
-/// A generated operation: its intent and the future that performs it.
-pub(super) struct Op {
-    pub(super) intent: Intent,
-    pub(super) work: Pin<Box<dyn Future<Output = ()> + Send>>,
-}
-
-impl Op {
-    /// Starts the operation, unless it is shed. `limit` is that of the operations in flight.
-    pub(super) fn spawn(self, chat: &ChatState, limit: u64, handle: &tokio::runtime::Handle) {
-        let Some(guard) = chat.plan.engine.admit(&self.intent, limit) else {
-            return;
-        };
-        let work = self.work;
-        handle.spawn(async move {
-            work.await;
-            drop(guard);
-        });
-    }
-
-    /// Creates an operation that runs `work` with the intent.
-    pub(super) fn new<F>(chat: &Arc<ChatState>, intent: Intent, work: impl FnOnce(Arc<ChatState>, Intent) -> F) -> Self
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        Self {
-            work: Box::pin(work(Arc::clone(chat), intent.clone())),
-            intent,
-        }
-    }
-}
 
 /// Generates the operations of one load.
 pub(super) trait Generator: Send {

@@ -318,7 +318,10 @@ impl ActionContext {
         };
         let body = payload::encode(*item, self.size);
         let (person, client) = (self.actor.person, self.actor.client(chat));
-        lock(&chat.deliveries).register_for_group(*item, intent.intended);
+        chat.plan
+            .traffic
+            .deliveries()
+            .register_for_group(*item, intent.intended);
         let call = || {
             let message = OutgoingMessage {
                 sender: self.actor.caller(chat),

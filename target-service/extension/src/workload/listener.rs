@@ -1,24 +1,23 @@
-//! A listening device: opens its stream, records and acknowledges deliveries, and reconnects with backoff.
+//! A listening device: opens its stream, records and acknowledges deliveries, and logs in again when it must.
 
 use std::{
     future::Future,
+    ops::ControlFlow,
     pin::Pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use firedrill_core::{
-    base::{Nanos, lock},
-    history::{Delivered, Event, Notification, Outcome, SessionChange, Subject},
+    base::Nanos,
+    history::{Delivered, Event, Notification, SessionChange, Subject},
 };
 use firedrill_workload::{
-    back_off,
     client::{AttemptResult, CallFailure},
     engine::Intent,
-    messaging::{ClientFault, ClientFaults, RECONNECT},
+    messaging::{self, Ended, session_number},
     payload,
 };
-use rand_chacha::ChaCha8Rng;
 use tokio::sync::watch;
 
 use super::{
@@ -27,7 +26,6 @@ use super::{
     class,
     client::{DeviceStream, StreamCursor, StreamEvent},
     device::{Device, Reaction},
-    population::Population,
     user_pool::Actor,
 };
 use crate::history::Notice;
@@ -39,10 +37,6 @@ const SESSION_ENDED: &str = "SESSION_ENDED";
 const NO_SUCH_SESSION: &str = "NO_SUCH_SESSION";
 /// The error code for a cursor that belongs to an earlier incarnation of the stream.
 const RESYNC: &str = "RESYNC";
-/// The recorded reason for a stream lost to a client restart.
-const RELAUNCHED: &str = "relaunched";
-/// The recorded reason for a stream lost to a disconnect fault.
-const DISCONNECTED: &str = "disconnected";
 
 type AckFuture = Pin<Box<dyn Future<Output = AttemptResult<u64>> + Send>>;
 
@@ -58,44 +52,20 @@ pub(super) fn retry_if_session_ended<T>(mut attempt_result: AttemptResult<T>) ->
     attempt_result
 }
 
-/// Listens until stopped or until the fence ends the session.
-pub(super) async fn listen(chat: Arc<ChatState>, slot: usize) {
-    let mode = chat.mode.subscribe();
-    let faults = ClientFaults::register(&chat.plan.engine, slot);
-    let rng = chat.plan.engine.streams.stream(&format!("device {slot}"));
-    let listener = Listener {
-        device: Device::new(0, 0),
-        sync: None,
-        connected: false,
-        settled: false,
-        needs_resync: false,
-        failures: 0,
-        acknowledging: None,
-        mode,
-        faults,
-        rng,
-        actor: Actor::at_slot(&chat, slot),
-        chat,
-    };
-    listener.run().await;
-}
-
-struct Listener {
+pub(super) struct Listener {
     chat: Arc<ChatState>,
     actor: Actor,
     device: Device,
     /// The resume in progress, from losing the stream until being up to date again.
     sync: Option<ResumeOperation>,
-    connected: bool,
+    stream: Option<Box<dyn DeviceStream>>,
     settled: bool,
     /// Whether the server rejected the cursor, so that the device must adopt the server's.
     needs_resync: bool,
-    /// Consecutive failed connections.
-    failures: u32,
+    /// Whether the stream has had an event.
+    has_worked: bool,
     acknowledging: Option<AckFuture>,
     mode: watch::Receiver<Mode>,
-    faults: ClientFaults,
-    rng: ChaCha8Rng,
 }
 
 struct ResumeOperation {
@@ -107,38 +77,19 @@ struct ResumeOperation {
 }
 
 impl Listener {
-    async fn run(mut self) {
-        while self.mode() < Mode::Stop {
-            if self.faults.must_pause() {
-                self.pause().await;
-            }
-            if self.faults.must_disconnect() {
-                unless_stopped(&self.chat, self.faults.stay_disconnected()).await;
-            }
-            let lost = match self.connect().await {
-                Ok(mut stream) => {
-                    let lost = self.follow(&mut *stream).await;
-                    self.lost(lost.as_ref());
-                    lost
-                }
-                Err(failure) => Some(failure),
-            };
-            let Some(failure) = lost else { break };
-            self.finish_resume_attempt(Err(&failure), false);
-            if failure.reason == DISCONNECTED {
-                continue;
-            }
-            let restarted = failure.reason == RELAUNCHED;
-            self.needs_resync |= failure.reason == RESYNC;
-            if (restarted || self.needs_resync || needs_new_session(&failure)) && !self.log_in_again().await {
-                break;
-            }
-            // A restarted app reconnects without backoff.
-            if !restarted && self.wait(&failure).await && !self.log_in_again().await {
-                break;
-            }
+    pub(super) fn new(chat: &Arc<ChatState>, slot: usize) -> Self {
+        Self {
+            chat: Arc::clone(chat),
+            actor: Actor::at_slot(chat, slot),
+            device: Device::new(0, 0),
+            sync: None,
+            stream: None,
+            settled: false,
+            needs_resync: false,
+            has_worked: false,
+            acknowledging: None,
+            mode: chat.mode.subscribe(),
         }
-        self.finish_resume_attempt(Err(&CallFailure::unknown("the run ended")), true);
     }
 
     fn mode(&self) -> Mode {
@@ -157,86 +108,41 @@ impl Listener {
         }
     }
 
-    /// Makes one attempt to open the stream.
-    async fn connect(&mut self) -> Result<Box<dyn DeviceStream>, CallFailure> {
-        let sent = self.now();
-        let mut sync = self.sync.take().unwrap_or_else(|| self.new_sync(sent));
-        sync.attempt += 1;
-        sync.sent = sent;
-        sync.open = true;
-        self.sync = Some(sync);
-        let chat = Arc::clone(&self.chat);
-        let client = &self.actor.group(&chat).devices;
-        let resume = self.resume();
-        let opened = tokio::time::timeout(CALL_TIMEOUT, client.subscribe(resume, CALL_TIMEOUT)).await;
-        let stream = match opened {
-            Ok(attempt_result) => attempt_result.result?,
-            Err(_) => return Err(CallFailure::unknown("deadline")),
-        };
-        self.device.connected(self.now());
-        self.record(SessionChange::Connected {
-            connection: self.device.connection(),
-            after: resume.after,
-        });
-        self.connected = true;
-        self.chat.connected.fetch_add(1, Ordering::Relaxed);
-        self.chat.changed.notify_waiters();
-        Ok(stream)
-    }
-
-    /// Processes an open stream. Returns why it ended, or `None` if the listener must stop.
-    async fn follow(&mut self, stream: &mut dyn DeviceStream) -> Option<CallFailure> {
+    /// Processes the open stream, and returns why it ended. Can be cancelled.
+    async fn follow(&mut self) -> CallFailure {
         loop {
             self.update_settled();
-            if self.mode() == Mode::Stop {
-                return None;
-            }
             self.acknowledge_if_due();
             let clock = self.chat.plan.engine.clock;
             let deadline = self.device.next_deadline(self.acknowledging.is_some());
             tokio::select! {
                 biased;
                 _ = self.mode.changed() => {}
-                fault = self.faults.next() => match fault {
-                    ClientFault::Pause => self.pause().await,
-                    ClientFault::Disconnect => return Some(CallFailure::unknown(DISCONNECTED)),
-                    ClientFault::Restart => return Some(CallFailure::unknown(RELAUNCHED)),
-                },
-                attempt_result = pending(&mut self.acknowledging) => {
+                attempt_result = or_never(self.acknowledging.as_mut()) => {
                     self.acknowledging = None;
                     let now = self.now();
                     match attempt_result.result {
                         Ok(through) => self.device.acknowledged(through, now),
-                        Err(failure) if needs_new_session(&failure) => return Some(failure),
+                        Err(failure) if needs_new_session(&failure) => return failure,
                         Err(_) => self.device.acknowledge_failed(now),
                     }
                 }
-                event = stream.next() => match event {
-                    Ok(event) => if let Some(failure) = self.on_event(&event) { return Some(failure) },
-                    Err(failure) => return Some(failure),
+                event = or_never(self.stream.as_mut().map(|it| it.next())) => match event {
+                    Ok(event) => if let Some(failure) = self.on_event(&event) { return failure },
+                    Err(failure) => return failure,
                 },
                 () = clock.sleep_until(deadline) => {
                     if self.device.is_silent(self.now()) {
-                        return Some(CallFailure::unknown("silent"));
+                        return CallFailure::unknown("silent");
                     }
                 }
             }
         }
     }
 
-    async fn pause(&mut self) {
-        // Cancel any acknowledgement in flight.
-        self.acknowledging = None;
-        self.record(SessionChange::Paused);
-        unless_stopped(&self.chat, self.faults.stay_paused()).await;
-        let now = self.now();
-        self.device.resumed(now);
-        self.record(SessionChange::Resumed);
-    }
-
     fn on_event(&mut self, event: &StreamEvent) -> Option<CallFailure> {
         let now = self.now();
-        self.failures = 0;
+        self.has_worked = true;
         let reaction = self.device.on_event(event, now);
         match (reaction, event) {
             (Reaction::Deliver | Reaction::Repeated, StreamEvent::Delivery { .. }) => {
@@ -272,7 +178,7 @@ impl Listener {
         engine.recorder.record(Event::Notification(Notification {
             at: now,
             system: engine.system.clone(),
-            session: Population::session_number(self.actor.slot),
+            session: session_number(self.actor.slot),
             user: resume.caller.user,
             device: resume.caller.device,
             connection: self.device.connection(),
@@ -296,8 +202,8 @@ impl Listener {
         };
         let item = payload::decode(body);
         let (engine, resume) = (&self.chat.plan.engine, self.resume());
-        let session = Population::session_number(self.actor.slot);
-        engine.recorder.record(Event::Delivered(Delivered {
+        let session = session_number(self.actor.slot);
+        let event = Delivered {
             at: now,
             system: engine.system.clone(),
             session,
@@ -312,17 +218,13 @@ impl Listener {
             item,
             hash: payload::hash(body),
             repeated_on_wire,
-        }));
-        if repeated_on_wire {
-            return;
+        };
+        self.chat.plan.traffic.record_delivery(session, event);
+        if !repeated_on_wire {
+            let person = self.actor.person;
+            self.chat.delivered_positions.record(person, *conversation, *position);
+            self.chat.changed.notify_waiters();
         }
-        let person = self.actor.person;
-        self.chat.delivered_positions.record(person, *conversation, *position);
-        let intended = item.and_then(|item| lock(&self.chat.deliveries).delivered(item, session));
-        if let Some(intended) = intended {
-            engine.count_delivery(Outcome::Ok, intended, now);
-        }
-        self.chat.changed.notify_waiters();
     }
 
     /// Starts an acknowledgement if one is due and none is in flight.
@@ -343,22 +245,6 @@ impl Listener {
             let attempt_result = tokio::time::timeout(CALL_TIMEOUT, call).await;
             attempt_result.unwrap_or_else(|_| AttemptResult::failed(CallFailure::unknown("deadline")))
         }));
-    }
-
-    /// Handles the loss of the stream.
-    fn lost(&mut self, failure: Option<&CallFailure>) {
-        self.acknowledging = None;
-        if std::mem::take(&mut self.connected) {
-            self.chat.connected.fetch_sub(1, Ordering::Relaxed);
-        }
-        self.update_settled();
-        match failure {
-            Some(failure) if self.mode() == Mode::Fenced && failure.reason == SESSION_ENDED => {}
-            Some(failure) => self.record(SessionChange::Lost {
-                reason: failure.reason.clone(),
-            }),
-            None => {}
-        }
     }
 
     /// Records the end of a resume attempt, and of the whole resume if `last`.
@@ -390,54 +276,10 @@ impl Listener {
         }
     }
 
-    /// Logs in again. Returns false if the listener must stop instead.
-    async fn log_in_again(&mut self) -> bool {
-        if self.mode() >= Mode::Fenced {
-            return false;
-        }
-        let chat = Arc::clone(&self.chat);
-        let mut stop = self.chat.mode.subscribe();
-        let logging_in = log_in(&chat, self.actor.slot, self.now());
-        tokio::pin!(logging_in);
-        loop {
-            tokio::select! {
-                biased;
-                // An error means that the workload was dropped.
-                _ = stop.wait_for(|mode| *mode >= Mode::Fenced) => return false,
-                // There is no session to drop, so acknowledge the restart and continue the login.
-                () = self.faults.restarted() => {}
-                // If the login failed, the next connection is refused and the device retries it.
-                opened = &mut logging_in => {
-                    if let (true, Ok(opened)) = (self.needs_resync, opened) {
-                        self.needs_resync = false;
-                        self.device.resync(opened.acknowledged, opened.incarnation);
-                    }
-                    return true;
-                }
-            }
-        }
-    }
-
-    /// Backs off before the next connection. Returns true if a client restart interrupts the wait.
-    async fn wait(&mut self, failure: &CallFailure) -> bool {
-        self.failures = self.failures.saturating_add(1);
-        let retry_after = failure.retry_after.map(|wait| wait.min(Duration::from_secs(10)));
-        let wait = back_off(&RECONNECT, self.failures.saturating_add(1), retry_after, &mut self.rng);
-        let clock = self.chat.plan.engine.clock;
-        let until = clock.now().plus(wait);
-        let mut stop = self.chat.mode.subscribe();
-        tokio::select! {
-            biased;
-            _ = stop.wait_for(|mode| *mode == Mode::Stop) => false,
-            () = self.faults.restarted() => true,
-            () = clock.sleep_until(until) => false,
-        }
-    }
-
     /// Updates the count of devices that are up to date and fully acknowledged.
     fn update_settled(&mut self) {
         let unacknowledged = self.device.has_unacknowledged();
-        let settled = self.connected && self.device.is_current() && !unacknowledged;
+        let settled = self.stream.is_some() && self.device.is_current() && !unacknowledged;
         if settled != self.settled {
             self.settled = settled;
             if settled {
@@ -454,19 +296,94 @@ impl Listener {
     }
 }
 
-/// Runs `wait` until it ends or the listeners must stop.
-async fn unless_stopped(chat: &ChatState, wait: impl Future<Output = ()>) {
-    let mut mode = chat.mode.subscribe();
-    tokio::select! {
-        biased;
-        () = wait => {}
-        _ = mode.wait_for(|mode| *mode == Mode::Stop) => {}
+#[async_trait::async_trait]
+impl messaging::Device for Listener {
+    fn identity(&self) -> Option<(u64, u32)> {
+        let caller = self.actor.caller(&self.chat);
+        Some((caller.user, caller.device))
+    }
+
+    async fn connect(&mut self) -> Result<SessionChange, CallFailure> {
+        let sent = self.now();
+        let mut sync = self.sync.take().unwrap_or_else(|| self.new_sync(sent));
+        sync.attempt += 1;
+        sync.sent = sent;
+        sync.open = true;
+        self.sync = Some(sync);
+        let chat = Arc::clone(&self.chat);
+        let client = &self.actor.group(&chat).devices;
+        let resume = self.resume();
+        let opened = tokio::time::timeout(CALL_TIMEOUT, client.subscribe(resume, CALL_TIMEOUT)).await;
+        let stream = match opened {
+            Ok(attempt_result) => attempt_result.result?,
+            Err(_) => return Err(CallFailure::unknown("deadline")),
+        };
+        self.device.connected(self.now());
+        self.stream = Some(stream);
+        Ok(SessionChange::Connected {
+            connection: self.device.connection(),
+            after: resume.after,
+        })
+    }
+
+    async fn receive(&mut self) -> Ended {
+        match self.follow().await {
+            failure if self.mode() == Mode::Fenced && failure.reason == SESSION_ENDED => Ended::Fenced,
+            failure => Ended::Failed(failure),
+        }
+    }
+
+    async fn set_paused(&mut self, is_paused: bool) {
+        match is_paused {
+            true => self.acknowledging = None,
+            false => self.device.resumed(self.now()),
+        }
+    }
+
+    async fn close(&mut self, ended: &Ended) -> bool {
+        (self.stream, self.acknowledging) = (None, None);
+        self.update_settled();
+        let failure = match ended {
+            Ended::Failed(failure) => failure,
+            other => &CallFailure::unknown(other.reason()),
+        };
+        self.finish_resume_attempt(Err(failure), false);
+        self.needs_resync |= failure.reason == RESYNC;
+        std::mem::take(&mut self.has_worked)
+    }
+
+    async fn renew(&mut self, ended: &Ended) -> ControlFlow<()> {
+        let must_log_in = match ended {
+            Ended::Failed(failure) => self.needs_resync || needs_new_session(failure),
+            other => *other == Ended::Restarted,
+        };
+        if !must_log_in {
+            return ControlFlow::Continue(());
+        }
+        let now = self.now();
+        let opened = tokio::select! {
+            biased;
+            _ = self.mode.wait_for(|mode| *mode == Mode::Fenced) => return ControlFlow::Break(()),
+            opened = log_in(&self.chat, self.actor.slot, now) => opened,
+        };
+        // If the login failed, the next connection is refused and the device retries it.
+        if let (true, Ok(opened)) = (self.needs_resync, opened) {
+            self.needs_resync = false;
+            self.device.resync(opened.acknowledged, opened.incarnation);
+        }
+        ControlFlow::Continue(())
     }
 }
 
-/// Waits for the acknowledgement in flight, or forever if there is none.
-async fn pending(in_flight: &mut Option<AckFuture>) -> AttemptResult<u64> {
-    match in_flight {
+impl Drop for Listener {
+    fn drop(&mut self) {
+        self.finish_resume_attempt(Err(&CallFailure::unknown("the run ended")), true);
+    }
+}
+
+/// Waits for `work`, or forever if there is none.
+async fn or_never<T>(work: Option<impl Future<Output = T>>) -> T {
+    match work {
         Some(work) => work.await,
         None => std::future::pending().await,
     }

@@ -1,20 +1,19 @@
-//! The chat workload: users who message each other, and devices that receive the messages.
+//! The chat service's part of the messaging workload: its accounts, operations and device protocol.
 //!
 //! - `class`, `loads`: the operation classes, and their settings in scenarios and plans.
 //! - `client`: the calls that the workload makes.
 //! - `population`: users, devices and conversation pairs.
 //! - `affinity`: picks accounts and pairs on the shards of a client's zone.
 //! - `accounts`: the sign-up and login calls.
-//! - `prepare`: rate-limited sign-ups, logins and stream setup.
+//! - `prepare`: rate-limited sign-ups and logins.
 //! - `probe`: the conversation that probes each shard.
-//! - `sender`: dispatches scheduled operations and sends messages.
+//! - `sender`: the scheduled operations, and direct messages.
 //! - `generator`: the trait for the other load classes, implemented in `groups`, `sign_up`, `contacts`, `open_app`,
 //!   `receipts` and `presence`.
 //! - `spillover`, `spillover_routes`: users arriving from, or leaving for, another system.
 //! - `user_pool`: picks users for loads that create none of their own.
 //! - `reader`: reads conversations during the load.
-//! - `listener`: a device that receives, acknowledges and reconnects. `device` is its state machine.
-//! - `deliveries`: the count of pending deliveries.
+//! - `listener`: a device that receives, acknowledges and logs in again. `device` is its state machine.
 //! - `finish`: drain, fence and read-back.
 
 mod accounts;
@@ -45,22 +44,18 @@ mod user_pool;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
 use firedrill_core::{
-    base::{RngStreams, RunClock, lock},
+    base::{RngStreams, RunClock},
     history::{Class, Recorder},
 };
 use firedrill_workload::{
-    LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError, WorkloadStats,
-    dispatcher::{Dispatcher, Executor},
+    LoadSpec, ReadBackSummary, UserTrackers, WorkloadError,
     engine::Engine,
-    messaging::DeliveryTracker,
+    messaging::{Device, Executors, Service, Source, Traffic},
 };
 use tokio::sync::{Notify, watch};
 
@@ -68,6 +63,9 @@ use self::{client::ChatClient, population::Population, spillover_routes::Spillov
 
 pub(crate) use loads::spillover_of;
 pub use loads::{ContactsEntry, GroupEntry, SharedUsersEntry, SignUpEntry, SpilloverEntry};
+
+/// How long no further stream may open after the logins.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The classes of the loads that the workload runs.
 pub const LOADS: &[Class] = &[
@@ -120,21 +118,18 @@ pub struct ChatConfig {
     pub streams: RngStreams,
 }
 
-/// The workload for a messaging service.
-pub struct ChatWorkload {
-    executor: Executor,
-    devices: Executor,
+/// The chat service, as a [`Service`] of the messaging workload.
+pub struct ChatService {
     plan: Arc<ChatPlan>,
     chat: Option<Arc<ChatState>>,
-    dispatcher: Option<Dispatcher>,
     /// The routes by which users arrive and leave.
     spillovers: SpilloverRoutes,
-    listeners: Vec<tokio::task::JoinHandle<()>>,
 }
 
 /// State that is fixed at construction.
 struct ChatPlan {
     engine: Arc<Engine>,
+    traffic: Arc<Traffic>,
     number: u16,
     loads: Vec<LoadSpec>,
     groups: Vec<ClientGroup>,
@@ -160,11 +155,9 @@ struct ChatState {
     pairs: Vec<Vec<(usize, usize)>>,
     /// One probe per probed shard.
     probes: Vec<probe::Probe>,
-    deliveries: Mutex<DeliveryTracker>,
     mode: watch::Sender<Mode>,
     /// Notified when a stream or cursor changes.
     changed: Notify,
-    connected: AtomicU64,
     settled: AtomicU64,
     /// Makes this run's login nonces differ from those of other runs.
     salt: u64,
@@ -179,16 +172,13 @@ enum Mode {
     Settle,
     /// Sessions have been fenced: do not log in again.
     Fenced,
-    /// Exit.
-    Stop,
 }
 
-impl ChatWorkload {
+impl ChatService {
     /// Creates the workload without starting it.
     ///
     /// # Errors
-    /// Fails if a load has an unsupported class, fewer than two users or invalid limits, or if threads cannot be
-    /// started.
+    /// Fails if a load has an unsupported class, fewer than two users or invalid limits.
     pub fn new(config: ChatConfig) -> Result<Self, WorkloadError> {
         if config.loads.is_empty() || config.groups.is_empty() {
             return Err(WorkloadError::Invalid(
@@ -204,8 +194,6 @@ impl ChatWorkload {
                     .to_owned(),
             ));
         }
-        let executor = Executor::new(&config.clock)?;
-        let devices = Executor::for_listeners(&config.clock)?;
         let engine = Engine::new(
             &config.system,
             config.number,
@@ -214,6 +202,7 @@ impl ChatWorkload {
             config.streams,
         );
         let plan = ChatPlan {
+            traffic: Traffic::new(&engine),
             engine,
             number: config.number,
             loads: config.loads,
@@ -224,13 +213,9 @@ impl ChatWorkload {
             phone_suffix: config.phone_suffix,
         };
         Ok(Self {
-            executor,
-            devices,
             plan: Arc::new(plan),
             chat: None,
-            dispatcher: None,
             spillovers: SpilloverRoutes::default(),
-            listeners: Vec::new(),
         })
     }
 
@@ -272,100 +257,61 @@ fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
 }
 
 #[async_trait::async_trait]
-impl Workload for ChatWorkload {
+impl Service for ChatService {
+    fn traffic(&self) -> &Arc<Traffic> {
+        &self.plan.traffic
+    }
+
     fn track_users(&mut self, trackers: &UserTrackers) {
         self.spillovers = SpilloverRoutes::among(trackers);
     }
 
-    async fn prepare(&mut self) -> Result<(), WorkloadError> {
-        let plan = Arc::clone(&self.plan);
-        let chat = Arc::new(self.executor.run(prepare::sign_up_and_log_in(plan)).await??);
-        for slot in 0..chat.population.slots.len() {
-            let listening = listener::listen(Arc::clone(&chat), slot);
-            self.listeners.push(self.devices.handle().spawn(listening));
-        }
-        self.chat = Some(Arc::clone(&chat));
-        spillover::register_users(&chat, &self.spillovers);
-        self.executor.run(prepare::all_connected(Arc::clone(&chat))).await??;
-        self.executor.run(async move { groups::prepare(&chat).await }).await?
+    async fn set_up(&mut self, executors: &Executors) -> Result<Vec<Box<dyn Device>>, WorkloadError> {
+        let state = executors.load.run(prepare::sign_up_and_log_in(Arc::clone(&self.plan)));
+        let chat = self.chat.insert(Arc::new(state.await??));
+        spillover::register_users(chat, &self.spillovers);
+        let device = |slot| Box::new(listener::Listener::new(chat, slot)) as _;
+        Ok((0..chat.population.slots.len()).map(device).collect())
     }
 
-    async fn start(&mut self) -> Result<(), WorkloadError> {
+    fn start_timeout(&self) -> Duration {
+        CONNECT_TIMEOUT
+    }
+
+    async fn prepare(&mut self, executors: &Executors) -> Result<(), WorkloadError> {
         let chat = Arc::clone(self.chat()?);
-        self.dispatcher = Some(sender::start(&chat, &self.executor)?);
-        spillover::start_accepting(&chat, &self.spillovers, &self.executor);
-        Ok(())
+        executors.load.run(async move { groups::prepare(&chat).await }).await?
     }
 
-    fn progress(&self) -> Progress {
-        let engine = &self.plan.engine;
-        let Some(chat) = &self.chat else {
-            return engine.stats().progress();
-        };
-        lock(&chat.deliveries).count_overdue(engine);
-        let pending = lock(&chat.deliveries).pending();
-        Progress {
-            pending,
-            sessions_connected: chat.connected.load(Ordering::Relaxed),
-            sessions_total: chat.population.slots.len() as u64,
-            ..engine.stats().progress()
-        }
-    }
-
-    fn stats(&self) -> WorkloadStats {
-        self.plan.engine.stats()
-    }
-
-    fn control(&self) -> Arc<WorkloadControl> {
-        Arc::clone(&self.plan.engine.control)
+    fn start(&mut self, executors: &Executors) -> Result<Vec<Source>, WorkloadError> {
+        spillover::start_accepting(self.chat()?, &self.spillovers, &executors.load);
+        sender::sources(self.chat()?).ok_or_else(|| WorkloadError::Invalid("a load has invalid settings".to_owned()))
     }
 
     async fn stop_sending(&mut self) {
-        if let Some(mut dispatcher) = self.dispatcher.take() {
-            dispatcher.stop();
-        }
         spillover::stop_accepting(&self.plan, &self.spillovers);
-        self.plan.engine.stop();
-        self.plan.engine.idle().await;
     }
 
-    fn pending(&self) -> u64 {
-        self.chat.as_ref().map_or(0, |chat| lock(&chat.deliveries).pending())
-    }
-
-    async fn drain(&mut self, timeout: Duration) -> bool {
+    async fn drain(&mut self, _: &Executors, timeout: Duration) -> bool {
         match self.chat() {
             Ok(chat) => finish::drain(chat, timeout).await,
             Err(_) => true,
         }
     }
 
-    async fn fence(&mut self) -> Result<(), WorkloadError> {
-        let chat = Arc::clone(self.chat()?);
-        self.executor.run(finish::fence(chat)).await?
+    async fn fence(&mut self, executors: &Executors) -> Result<(), WorkloadError> {
+        executors.load.run(finish::fence(Arc::clone(self.chat()?))).await?
     }
 
-    async fn read_back(&mut self) -> ReadBackSummary {
+    async fn read_back(&mut self, executors: &Executors) -> ReadBackSummary {
         let Ok(chat) = self.chat().map(Arc::clone) else {
             return ReadBackSummary::default();
         };
         // If the task ended early, report no log as complete.
-        self.executor.run(finish::read_back(chat)).await.unwrap_or_default()
+        executors.load.run(finish::read_back(chat)).await.unwrap_or_default()
     }
 
     async fn shut_down(&mut self) {
-        if let Some(mut dispatcher) = self.dispatcher.take() {
-            dispatcher.stop();
-        }
-        spillover::stop_accepting(&self.plan, &self.spillovers);
-        self.plan.engine.stop();
-        if let Some(chat) = &self.chat {
-            chat.mode.send_replace(Mode::Stop);
-        }
-        for listener in self.listeners.drain(..) {
-            // Listeners check the mode at every wait. A panic in one has already been printed.
-            let _ended = listener.await;
-        }
-        self.plan.engine.abandon_open_attempts();
+        self.stop_sending().await;
     }
 }

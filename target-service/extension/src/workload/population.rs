@@ -5,6 +5,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use firedrill_workload::messaging::session_number;
 use rand_chacha::ChaCha8Rng;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -97,16 +98,11 @@ impl Population {
         person
     }
 
-    /// Returns the history's session number for a slot, starting at 1.
-    pub(super) const fn session_number(slot: usize) -> u64 {
-        slot as u64 + 1
-    }
-
     /// Returns the session numbers of a user's devices.
     pub(super) fn sessions_of(&self, person: usize) -> impl Iterator<Item = u64> + use<> {
         let person = &self.users[person];
         let slots = person.first_slot..person.first_slot + person.devices as usize;
-        slots.map(Self::session_number)
+        slots.map(session_number)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Setup before the load: signs users up, logs devices in below the service's rate limit, and waits for their streams.
+//! Setup before the load: signs users up, and logs devices in below the service's rate limit.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,8 +19,6 @@ use super::{
 const LOG_IN_SHARE: f64 = 0.85;
 /// Logins per second if the service has no limit.
 const LOG_INS_PER_S: f64 = 500.0;
-/// Timeout for all streams to open after the last login.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of probe accounts. Their pairs are enough to cover hundreds of shards.
 const PROBERS_MAX: usize = 64;
 const PROBERS_PER_ROUND: usize = 4;
@@ -65,10 +63,8 @@ pub(super) async fn sign_up_and_log_in(plan: Arc<ChatPlan>) -> Result<ChatState,
         newcomers: super::sign_up::Newcomers::default(),
         pairs: all_pairs,
         probes,
-        deliveries: std::sync::Mutex::default(),
         mode: tokio::sync::watch::Sender::new(Mode::Listen),
         changed: Notify::new(),
-        connected: 0.into(),
         settled: 0.into(),
     };
     let chat = Arc::new(chat);
@@ -194,29 +190,4 @@ async fn log_in_all(chat: &Arc<ChatState>) -> Result<(), WorkloadError> {
         })?;
     }
     Ok(())
-}
-
-/// Waits until every device has an open stream.
-pub(super) async fn all_connected(chat: Arc<ChatState>) -> Result<(), WorkloadError> {
-    let total = chat.population.slots.len() as u64;
-    let clock = chat.plan.engine.clock;
-    let deadline = clock.now().plus(CONNECT_TIMEOUT);
-    loop {
-        let changed = chat.changed.notified();
-        let connected = chat.connected.load(std::sync::atomic::Ordering::Relaxed);
-        if connected == total {
-            return Ok(());
-        }
-        tokio::select! {
-            biased;
-            () = changed => {}
-            () = clock.sleep_until(deadline) => {
-                return Err(WorkloadError::Incomplete(format!(
-                    "only {connected} of {total} devices have an open stream {} s after login; check that the \
-                     service is up",
-                    CONNECT_TIMEOUT.as_secs()
-                )));
-            }
-        }
-    }
 }

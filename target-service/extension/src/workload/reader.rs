@@ -46,14 +46,6 @@ pub(super) struct Watch {
     stale: bool,
 }
 
-impl Watch {
-    /// Returns the name of its schedule.
-    pub(super) fn name(&self) -> String {
-        let kind = if self.stale { "stale read" } else { "read" };
-        format!("{kind} {}", self.shard)
-    }
-}
-
 /// Picks the most steadily written conversation of each shard: the probe's, or else the shard's first.
 pub(super) fn watches(chat: &ChatState) -> Vec<Arc<Watch>> {
     let client = &chat.plan.groups[0].client;
@@ -68,7 +60,7 @@ pub(super) fn watches(chat: &ChatState) -> Vec<Arc<Watch>> {
     for (conversation, info) in &chat.population.conversations {
         by_shard.entry(&info.shard).or_insert((*conversation, info.reader));
     }
-    let first = Population::session_number(chat.population.slots.len());
+    let first = session_number(chat.population.slots.len());
     let timeout = |load: &LoadSpec| Duration::from_millis(load.op_timeout_ms);
     let timeout = chat.plan.loads.iter().map(timeout).max().unwrap_or_default();
     let stale = chat

@@ -1,17 +1,12 @@
-//! Dispatches the chat workload's scheduled operations, and generates and sends direct messages.
+//! Lists the chat workload's scheduled operations, and generates and sends direct messages.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use firedrill_core::{
-    base::{Nanos, lock},
+    base::Nanos,
     history::{Class, Subject},
 };
-use firedrill_workload::{
-    MergedSchedules, Schedule, ScheduleSpec, WorkloadError,
-    dispatcher::{Dispatcher, Executor},
-    engine::AttemptPolicy,
-    payload,
-};
+use firedrill_workload::{engine::AttemptPolicy, messaging::Source, payload};
 
 use super::{
     ChatState, class,
@@ -28,65 +23,6 @@ use super::{
     sign_up::SignUpGenerator,
     user_pool::Actor,
 };
-
-/// Delay before the schedules start, so that the first instant is not missed.
-const START_DELAY: Duration = Duration::from_millis(20);
-
-/// Starts sending. Schedule n belongs to load n; the probes' schedules follow, and then the reads'.
-pub(super) fn start(chat: &Arc<ChatState>, executor: &Executor) -> Result<Dispatcher, WorkloadError> {
-    let engine = &chat.plan.engine;
-    let begin = engine.clock.now().plus(START_DELAY);
-    let mut schedules = MergedSchedules::default();
-    let schedule = |spec: &ScheduleSpec, begin: Nanos, name: &str| {
-        let schedule = Schedule::new(spec, begin, &engine.streams, name);
-        schedule.map_err(|e| WorkloadError::context(name.to_string(), e))
-    };
-    for (number, load) in chat.plan.loads.iter().enumerate() {
-        schedules.add_paced(schedule(&load.schedule, begin, &format!("load {number}"))?);
-    }
-    let mut add = |spec: &ScheduleSpec, begin: Nanos, name: &str| Ok(schedules.add(schedule(spec, begin, name)?));
-    if let Some((_, per_s)) = probing(&chat.plan.loads) {
-        // Stagger the probes of different shards.
-        let gap = Duration::from_secs_f64(1.0 / per_s.clamp(1e-3, 1e6));
-        let shard_count = u32::try_from(chat.probes.len()).unwrap_or(u32::MAX).max(1);
-        for (turn, probe) in (0u32..).zip(&chat.probes) {
-            let begin = begin.plus(gap * turn / shard_count);
-            add(
-                &ScheduleSpec::Constant { per_s },
-                begin,
-                &format!("probe {}", probe.shard),
-            )?;
-        }
-    }
-    let watches = reader::watches(chat);
-    let per_s = reader::per_s(watches.len());
-    let gap = Duration::from_secs_f64(1.0 / per_s);
-    let watched = u32::try_from(watches.len()).unwrap_or(u32::MAX).max(1);
-    for (turn, watch) in (0u32..).zip(&watches) {
-        let begin = begin.plus(gap * turn / watched);
-        add(&ScheduleSpec::Constant { per_s }, begin, &watch.name())?;
-    }
-    let mut generators =
-        generators(chat).ok_or_else(|| WorkloadError::Invalid("a load has invalid settings".to_owned()))?;
-    let (chat, handle) = (Arc::clone(chat), executor.handle().clone());
-    let submit = move |at, number: usize| {
-        if let Some((generator, in_flight_max)) = generators.get_mut(number) {
-            let op = generator.next(&chat, at);
-            if !chat.plan.engine.user_has_left(&op.intent) {
-                op.spawn(&chat, *in_flight_max, &handle);
-            }
-        } else {
-            // Reads are never shed; their timeout bounds how many are in flight.
-            let guard = chat.plan.engine.enter();
-            let (chat, watch) = (Arc::clone(&chat), Arc::clone(&watches[number - generators.len()]));
-            handle.spawn(async move {
-                reader::read(&chat, &watch, at).await;
-                drop(guard);
-            });
-        }
-    };
-    Dispatcher::start(executor, engine.clock, schedules, Arc::clone(&engine.control), submit)
-}
 
 /// Generates the messages of one schedule.
 struct Sender {
@@ -128,7 +64,7 @@ impl Generator for Sender {
         Op::new(chat, intent, move |chat, intent| async move {
             let (engine, population, client) = (&chat.plan.engine, &chat.population, actor.client(&chat));
             let sessions = population.sessions_of(recipient).chain(population.sessions_of(sender));
-            lock(&chat.deliveries).register(intent.id, intended, sessions);
+            chat.plan.traffic.deliveries().register(intent.id, intended, sessions);
             let timeout = policy.timeout;
             let call = || {
                 // Read the session for each attempt, because a new login changes it.
@@ -142,15 +78,22 @@ impl Generator for Sender {
                 async move { retry_if_session_ended(client.send(&message, timeout).await) }
             };
             if engine.perform(&intent, &policy, call).await.is_ok() {
-                lock(&chat.deliveries).acknowledged(intent.id, engine.clock.now(), timeout);
+                chat.plan
+                    .traffic
+                    .deliveries()
+                    .acknowledged(intent.id, engine.clock.now(), timeout);
                 chat.changed.notify_waiters();
             }
         })
     }
 }
 
-/// Returns the generator and the in-flight limit of each load, and then of each probe.
-fn generators(chat: &ChatState) -> Option<Vec<(Box<dyn Generator>, u64)>> {
+/// Returns the sources of the loads, the probes and the reads, or `None` if a load's settings are invalid.
+pub(super) fn sources(chat: &Arc<ChatState>) -> Option<Vec<Source>> {
+    let generate = |mut generator: Box<dyn Generator>| {
+        let chat = Arc::clone(chat);
+        move |at| Some(generator.next(&chat, at))
+    };
     let sender = |load: usize, pairs, probe| {
         let mut policy = policy(chat, load);
         policy.budget.take_if(|_| probe);
@@ -162,7 +105,7 @@ fn generators(chat: &ChatState) -> Option<Vec<(Box<dyn Generator>, u64)>> {
             policy,
         })
     };
-    let mut generators: Vec<(Box<dyn Generator>, u64)> = Vec::new();
+    let mut sources = Vec::new();
     for (number, load) in chat.plan.loads.iter().enumerate() {
         let generator: Box<dyn Generator> = match load.class {
             class::GROUP => Box::new(GroupGenerator::new(chat, number)?),
@@ -173,10 +116,22 @@ fn generators(chat: &ChatState) -> Option<Vec<(Box<dyn Generator>, u64)>> {
             class::PRESENCE => Box::new(PresenceGenerator::new(chat, number)),
             _ => sender(number, chat.pairs[number].clone(), false),
         };
-        generators.push((generator, u64::from(load.in_flight_max)));
+        sources.push(Source::load(load, generate(generator)));
     }
-    for probe in &chat.probes {
-        generators.push((sender(probe.load, vec![probe.pair], true), u64::MAX));
+    if let Some((_, per_s)) = probing(&chat.plan.loads) {
+        let probes = chat
+            .probes
+            .iter()
+            .map(|it| generate(sender(it.load, vec![it.pair], true)));
+        sources.extend(Source::probes(per_s, probes));
     }
-    Some(generators)
+    let reads = reader::watches(chat).into_iter().map(|watch| {
+        let chat = Arc::clone(chat);
+        move |at| {
+            let (chat, watch) = (Arc::clone(&chat), Arc::clone(&watch));
+            Some(Op::background(async move { reader::read(&chat, &watch, at).await }))
+        }
+    });
+    sources.extend(Source::probes(reader::per_s(reads.len()), reads));
+    Some(sources)
 }

@@ -44,7 +44,7 @@ pub(super) fn start_accepting(chat: &Arc<ChatState>, routes: &SpilloverRoutes, e
                 chat.newcomers.insert(&arrival.phone, group);
                 sign_up(&chat, group, &intent, &policy).await;
             });
-            op.spawn(&chat, in_flight_max, &handle);
+            op.spawn(&chat.plan.engine, in_flight_max, &handle);
         }));
     }
 }

@@ -5,19 +5,23 @@ mod group_chat;
 mod inbox;
 mod spillover;
 
-use std::sync::atomic::AtomicBool;
+use std::sync::{
+    Mutex,
+    atomic::{AtomicBool, Ordering},
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use firedrill_check::{Finding, Verdict};
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, lock},
     history::{Delivered, Event, Header, History, Operation, Outcome, ReadBack, SessionChange, Subject},
 };
 use firedrill_proto::chat::v1::{PeerMessage, SubscribeRequest};
 use firedrill_workload::{
-    ProbeSpec, RetrySpec, ScheduleSpec,
+    ProbeSpec, RetrySpec, ScheduleSpec, Workload as _,
     client::{AttemptResult, CallFailure},
+    messaging::MessagingWorkload,
 };
 use serde_json::json;
 use target_service::{
@@ -238,7 +242,7 @@ fn load() -> LoadSpec {
     }
 }
 
-async fn setup(behaviour: Behaviour, loads: impl Into<Vec<LoadSpec>>) -> (ChatWorkload, Recorder, Arc<Service>) {
+async fn setup(behaviour: Behaviour, loads: impl Into<Vec<LoadSpec>>) -> (MessagingWorkload, Recorder, Arc<Service>) {
     let (node, recorder) = (start_node(behaviour).await, Recorder::in_memory(Header::default()));
     let (workload, service) = setup_system(3, node, RunClock::start_virtual(), &recorder, behaviour, loads.into());
     (workload, recorder, service)
@@ -272,7 +276,7 @@ fn setup_system(
     recorder: &Recorder,
     behaviour: Behaviour,
     loads: Vec<LoadSpec>,
-) -> (ChatWorkload, Arc<Service>) {
+) -> (MessagingWorkload, Arc<Service>) {
     let service = Arc::new(Service {
         node,
         clock,
@@ -298,7 +302,7 @@ fn setup_system(
         client: client(false),
         devices: client(true),
     };
-    let workload = ChatWorkload::new(ChatConfig {
+    let chat = ChatService::new(ChatConfig {
         system: loads[0].system.clone(),
         number,
         loads,
@@ -311,16 +315,16 @@ fn setup_system(
         clock,
         streams: RngStreams::new(7),
     });
-    (workload.expect("a valid load"), service)
+    (MessagingWorkload::new(chat.expect("a valid load")).unwrap(), service)
 }
 
-async fn start(workload: &mut ChatWorkload) {
+async fn start(workload: &mut MessagingWorkload) {
     workload.prepare().await.expect("prepared");
     workload.start().await.expect("started");
 }
 
 /// Prepares, sends for five seconds, and finishes as the controller does. Returns whether the workload drained.
-async fn run(workload: &mut ChatWorkload, service: &Service) -> bool {
+async fn run(workload: &mut MessagingWorkload, service: &Service) -> bool {
     start(workload).await;
     let begin = service.clock.now();
     if let Some((from, _)) = service.behaviour.dead {
@@ -332,7 +336,7 @@ async fn run(workload: &mut ChatWorkload, service: &Service) -> bool {
     finish(workload).await
 }
 
-async fn finish(workload: &mut ChatWorkload) -> bool {
+async fn finish(workload: &mut MessagingWorkload) -> bool {
     workload.stop_sending().await;
     let drained = workload.drain(Duration::from_secs(10)).await;
     workload.fence().await.expect("fenced");
@@ -369,9 +373,9 @@ fn delivered(recorder: &Recorder) -> Vec<Delivered> {
 #[tokio::test(start_paused = true)]
 async fn zone_affinity_keeps_operations_on_home_shards() {
     let behaviour = Behaviour::with(|it| it.local = true);
-    let (mut workload, recorder, _service) = setup(behaviour, [load()]).await;
+    let (mut workload, recorder, service) = setup(behaviour, [load()]).await;
     start(&mut workload).await;
-    workload.plan.engine.clock.sleep(Duration::from_secs(3)).await;
+    service.clock.sleep(Duration::from_secs(3)).await;
     workload.shut_down().await;
     let (mut sends, mut probed) = (0, BTreeSet::new());
     for event in recorder.recorded().events {

@@ -2,17 +2,19 @@
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, Event, SessionChange, SessionEvent, Subject},
+    history::{Class, Event, SessionChange, Subject},
 };
 use firedrill_proto::chat::v1::Caller;
-use firedrill_workload::engine::{AttemptPolicy, Intent};
+use firedrill_workload::{
+    engine::{AttemptPolicy, Intent},
+    messaging::session_number,
+};
 use rand_chacha::ChaCha8Rng;
 
 use super::{
     ChatState, class,
     client::ChatClient,
     generator::{below, policy},
-    population::Population,
 };
 use crate::history::{Answer, QueryResult};
 
@@ -130,15 +132,8 @@ impl Actor {
 
     /// Records a change of the device's session.
     pub(super) fn record_session(self, chat: &ChatState, change: SessionChange) {
-        let (engine, Caller { user, device, .. }) = (&chat.plan.engine, self.caller(chat));
-        engine.recorder.record(Event::Session(SessionEvent {
-            at: engine.clock.now(),
-            system: engine.system.clone(),
-            session: Population::session_number(self.slot),
-            user,
-            device,
-            change,
-        }));
+        let Caller { user, device, .. } = self.caller(chat);
+        chat.plan.traffic.record_session(self.slot, (user, device), change);
     }
 
     /// Returns the actor for a user's first device.
@@ -176,7 +171,7 @@ impl Actor {
     ) -> Intent {
         Intent {
             id: chat.plan.engine.next_id(),
-            session: Population::session_number(self.slot),
+            session: session_number(self.slot),
             class,
             shard,
             groups: self.group(chat).labels.clone(),
@@ -193,7 +188,7 @@ impl Actor {
             began,
             ended: engine.clock.now(),
             system: engine.system.clone(),
-            session: Population::session_number(self.slot),
+            session: session_number(self.slot),
             user: caller.user,
             device: caller.device,
             answer,

@@ -30,7 +30,7 @@ async fn unserved_users_spill_over_once_and_some_return() {
     let dead = Behaviour::with(|it| it.dead = Some(DEAD));
     let (mut w, _) = setup_system(0, node_w, clock, &recorder, dead, vec![at_w]);
     let (mut t, _) = setup_system(1, node_t, clock, &recorder, Behaviour::default(), vec![at_t]);
-    let all: [&mut ChatWorkload; 2] = [&mut w, &mut t];
+    let all: [&mut MessagingWorkload; 2] = [&mut w, &mut t];
     for workload in all {
         workload.track_users(&trackers);
         start(workload).await;

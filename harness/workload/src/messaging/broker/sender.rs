@@ -1,26 +1,21 @@
-//! Generates and dispatches the messages of `send` loads.
+//! Generates the messages of `send` loads.
 
-use std::{
-    sync::{Arc, Once, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, Once, atomic::Ordering};
 
 use firedrill_core::{
-    base::{Nanos, lock},
+    base::Nanos,
     history::{Class, Subject},
 };
 
-use super::{NOT_CONNECTED, Shared, population::session_number};
+use super::{NOT_CONNECTED, Shared};
 use crate::{
-    MergedSchedules, Route, Schedule, ScheduleSpec, WorkloadError,
+    Route,
     client::{AttemptResult, CallFailure, Put},
-    dispatcher::{Dispatcher, Executor},
     engine::{AttemptPolicy, Intent},
+    messaging::{Op, Source, session_number},
     payload,
 };
 
-/// Delay before the schedules start, so that the first instant is not missed.
-const START_DELAY: Duration = Duration::from_millis(20);
 /// How many users in a row may be away before an instant passes without a message.
 const SKIPS_MAX: usize = 64;
 
@@ -33,57 +28,38 @@ struct Sender {
     policy: AttemptPolicy,
 }
 
-/// Starts sending.
-pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatcher, WorkloadError> {
-    let engine = &shared.engine;
-    let begin = engine.clock.now().plus(START_DELAY);
-    let schedule = |spec: &ScheduleSpec, name: String| {
-        Schedule::new(spec, begin, &engine.streams, &name).map_err(|error| WorkloadError::context(name, error))
-    };
-    let (mut schedules, mut senders) = (MergedSchedules::default(), Vec::new());
+/// Returns the source of each load and probe.
+pub(super) fn sources(shared: &Arc<Shared>) -> Vec<Source> {
+    let mut sources = Vec::new();
     for (load, spec) in shared.loads.iter().enumerate() {
-        let sender = |probe| Sender {
-            load,
-            turn: 0,
-            probe,
-            policy: AttemptPolicy::of(spec, begin),
+        let sender = |probe| {
+            let (shared, policy) = (Arc::clone(shared), AttemptPolicy::of(spec, shared.engine.clock.now()));
+            let mut sender = Sender {
+                load,
+                turn: 0,
+                probe,
+                policy,
+            };
+            move |at| sender.next(&shared, at)
         };
-        schedules.add_paced(schedule(&spec.schedule, format!("load {load}"))?);
-        senders.push(sender(None));
-        for (probe, conversation) in spec.probe.iter().cycle().zip(&shared.population.probes) {
-            schedules.add(schedule(
-                &ScheduleSpec::Constant { per_s: probe.per_s },
-                "probe".to_owned(),
-            )?);
-            senders.push(sender(Some(*conversation)));
+        sources.push(Source::load(spec, sender(None)));
+        if let Some(probe) = spec.probe {
+            let conversations = shared.population.probes.iter();
+            sources.extend(Source::probes(probe.per_s, conversations.map(|it| sender(Some(*it)))));
         }
     }
-    let (shared, handle) = (Arc::clone(shared), executor.handle().clone());
-    let submit = move |at, number: usize| {
-        let sender: &mut Sender = &mut senders[number];
-        let Some((slot, inbox)) = sender.next_conversation(&shared) else {
-            return;
-        };
-        let (intent, message) = sender.message(&shared, slot, inbox, at);
-        if shared.engine.user_has_left(&intent) {
-            return;
-        }
-        let Some(guard) = shared
-            .engine
-            .admit(&intent, shared.loads[sender.load].in_flight_max.into())
-        else {
-            return;
-        };
-        let (shared, policy) = (Arc::clone(&shared), sender.policy.clone());
-        handle.spawn(async move {
-            send(&shared, (slot, inbox), &intent, &message, &policy).await;
-            drop(guard);
-        });
-    };
-    Dispatcher::start(executor, engine.clock, schedules, Arc::clone(&engine.control), submit)
+    sources
 }
 
 impl Sender {
+    fn next(&mut self, shared: &Arc<Shared>, intended: Nanos) -> Option<Op> {
+        let (slot, inbox) = self.next_conversation(shared)?;
+        let ((intent, message), policy) = (self.message(shared, slot, inbox, intended), self.policy.clone());
+        Some(Op::new(shared, intent, |shared, intent| async move {
+            send(&shared, (slot, inbox), &intent, &message, &policy).await;
+        }))
+    }
+
     /// Returns the next sender that is not away, and the inbox.
     fn next_conversation(&mut self, shared: &Shared) -> Option<(usize, usize)> {
         let turns = std::iter::repeat_with(|| {
@@ -125,7 +101,10 @@ async fn send(shared: &Shared, (slot, inbox): (usize, usize), intent: &Intent, m
         // The delivery can precede the acknowledgement.
         first.call_once(|| {
             let sessions = shared.population.inboxes[inbox].subscribers.iter().copied();
-            lock(&shared.deliveries).register(intent.id, intent.intended, sessions.map(session_number));
+            shared
+                .traffic
+                .deliveries()
+                .register(intent.id, intent.intended, sessions.map(session_number));
         });
         let node = shared.node_name(link.node).inspect(|node| route.set_node(node));
         let result = shared.sessions.send(link.connection, message, policy.timeout).await;
@@ -134,6 +113,9 @@ async fn send(shared: &Shared, (slot, inbox): (usize, usize), intent: &Intent, m
     };
     let result = engine.perform_routed(intent, policy, &route, shared.client.idempotent(), attempt);
     if result.await.is_ok() {
-        lock(&shared.deliveries).acknowledged(intent.id, engine.clock.now(), shared.timeout);
+        shared
+            .traffic
+            .deliveries()
+            .acknowledged(intent.id, engine.clock.now(), shared.timeout);
     }
 }

@@ -16,7 +16,7 @@ use firedrill_core::{
 };
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{NOT_CONNECTED, POLL_INTERVAL, Shared, population::session_number};
+use super::{NOT_CONNECTED, POLL_INTERVAL, Shared, session_number};
 use crate::{Route, client::Put, payload};
 
 /// The lowest ID of a marker. No operation has such an ID.
@@ -113,8 +113,7 @@ async fn test_all(shared: &Arc<Shared>, mut paths: Vec<Path>, patience: Duration
 async fn wait_for_quiet(shared: &Shared, deadline: Nanos) -> bool {
     let (clock, began) = (shared.engine.clock, shared.engine.clock.now());
     while clock.now() < deadline {
-        let last = Nanos(shared.last_delivery.load(Ordering::Relaxed));
-        if clock.now().since(last.max(began)) >= QUIET {
+        if clock.now().since(shared.last_delivery().max(began)) >= QUIET {
             return true;
         }
         clock.sleep(POLL_INTERVAL).await;
@@ -149,13 +148,12 @@ pub(super) async fn flush(shared: Arc<Shared>) {
         }));
     }
     test_all(&shared, paths, Duration::MAX).await;
-    wait_for_quiet(&shared, Nanos(u64::MAX)).await;
 }
 
 /// Records for each session that lacks messages that the system has nothing left for it: it logged in again, got a marker
 /// through its own node, and then nothing more. Without that record its messages are not counted as lost.
 pub(super) async fn confirm_losses(shared: Arc<Shared>) {
-    let (engine, lacking, pending) = (&shared.engine, shared.lacking(), shared.pending());
+    let (engine, lacking, pending) = (&shared.engine, shared.lacking(), shared.traffic.pending());
     let (clock, at) = (engine.clock, engine.clock.now());
     if lacking.is_empty() {
         return;
@@ -187,7 +185,7 @@ pub(super) async fn confirm_losses(shared: Arc<Shared>) {
             }));
         }
     }
-    if let late @ 1.. = pending.saturating_sub(shared.pending()) {
+    if let late @ 1.. = pending.saturating_sub(shared.traffic.pending()) {
         engine.recorder.record(Event::Harness(HarnessEvent {
             at: clock.now(),
             kind: HarnessKind::Unconfirmed,

@@ -149,8 +149,3 @@ impl Population {
         name.strip_prefix(&self.scope)?.strip_prefix('u')?.parse().ok()
     }
 }
-
-/// Returns the session number in the history.
-pub(super) const fn session_number(slot: usize) -> u64 {
-    slot as u64 + 1
-}
