@@ -1,17 +1,19 @@
 """Tests of the Kubernetes backend on a real cluster. kubernetes/test.sh starts the cluster and runs them."""
 
 import argparse
+import collections
 import itertools
 import json
 import pathlib
 import re
+import shutil
 import socket
 import ssl
 import statistics
 import tempfile
 import time
 
-from cluster import Cluster, Inconclusive, component, items, kubectl, say, sh, until
+from cluster import ROOT, Cluster, Inconclusive, component, items, kubectl, say, sh, until
 
 CASES = {}
 ATTEMPTS = 3
@@ -165,6 +167,30 @@ def attached_kill(cluster):
     revision = json.loads(sh("etcdctl", f"--endpoints={ip}:2379", "endpoint", "status", "-w", "json"))[0]["Status"]["header"]["revision"]
     load = result["load"]
     assert load["ok"] <= revision <= load["ok"] + load["unknown"] + 10, (revision, load)
+
+
+@case
+def sessions(cluster):
+    """A driver's sessions are in the generators, as the servers confirm, and the loss of one is not blamed on the system."""
+    assert shutil.which("nats-server") and shutil.which("firedrill-driver"), "nats-server and firedrill-driver must be on PATH"
+    sh(ROOT / "kubernetes/local-cluster.sh", "image", cluster.directory, "localhost/nats:1", shutil.which("nats-server"))
+    cluster.install(generators=2, allowDrivers="{firedrill-driver}")
+    kubectl("-n store apply -f", ROOT / "kubernetes/nats.yaml")
+    try:
+        kubectl("-n store rollout status statefulset/nats --timeout=120s")
+        run = cluster.run("kubernetes/nats-pods-sessions").prints("sent SIGKILL").prints("settle")
+        reports = [json.loads(kubectl(f"get --raw /api/v1/namespaces/store/pods/nats-{n}:8222/proxy/connz")) for n in range(3)]
+        result = run.ends(0)
+        clients = collections.Counter(it["ip"] for report in reports for it in report["connections"])
+        held = [clients[pod["status"]["podIP"]] for pod in component("generator")]
+        assert len(held) == 2 and min(held) >= 15, clients
+        assert len(result["pod_restarts"]) == 1 and result["data_loss"]["lost"] == 0, result["data_loss"]
+        say(f"  connections per generator: {held}; {result['data_loss']}")
+        run = cluster.run("kubernetes/nats-pods-sessions", ("at: 1s", "at: 20s")).prints("disturb")
+        cluster.kill(victim := component("generator")[0])
+        run.ends(5, victim["metadata"]["name"])
+    finally:
+        kubectl("-n store delete --cascade=foreground -f", ROOT / "kubernetes/nats.yaml")
 
 
 @case

@@ -12,6 +12,7 @@ mod queue;
 mod rabbitmq;
 mod serve;
 mod sessions;
+mod shards;
 mod system;
 mod xmpp;
 
@@ -20,17 +21,25 @@ use std::process::ExitCode;
 const USAGE: &str = "usage: firedrill-driver nats|rabbitmq|postgres|xmpp
        firedrill-driver mqtt [--keepalive SECONDS]
 
-firedrill starts this program for a scenario with `driver: [firedrill-driver, nats]`.";
+firedrill starts this program for a scenario with `driver: [firedrill-driver, nats]`. The presets also run
+these operator commands:
+
+       firedrill-driver nats scale ADDRESS MEMBERS   gives the streams a replica on each member, up to five
+       firedrill-driver postgres promote HOST...     promotes the most advanced of all standbys, and prints it
+
+MEMBERS is a list with commas.";
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let served = match arguments.join(" ").as_str() {
-        "nats" => serve::run::<nats::Nats>().await,
-        "rabbitmq" => serve::run::<rabbitmq::RabbitMq>().await,
-        "postgres" => serve::run::<postgres::Postgres>().await,
-        "xmpp" => sessions::run(xmpp::Xmpp, xmpp::features()).await,
-        _ if arguments.first().is_some_and(|name| name == "mqtt") => {
+    let served = match &Vec::from_iter(arguments.iter().map(String::as_str))[..] {
+        ["nats"] => serve::run::<nats::Nats>().await,
+        ["rabbitmq"] => serve::run::<rabbitmq::RabbitMq>().await,
+        ["postgres"] => serve::run::<postgres::Postgres>().await,
+        ["xmpp"] => sessions::run(xmpp::Xmpp, xmpp::features()).await,
+        ["nats", "scale", address, members] => nats::scale(address, members.split(',').count()).await,
+        ["postgres", "promote", standbys @ ..] => postgres::promote(standbys).await,
+        ["mqtt", ..] => {
             let serve = async {
                 let mqtt = mqtt::Mqtt::new(&arguments[1..])?;
                 let features = mqtt.features();
@@ -38,7 +47,7 @@ async fn main() -> ExitCode {
             };
             serve.await
         }
-        "--help" | "-h" => {
+        ["--help" | "-h"] => {
             println!("{USAGE}");
             Ok(())
         }

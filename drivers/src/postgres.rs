@@ -63,6 +63,11 @@ const STATUS: &str = "
         ELSE (SELECT bool_and((state = 'streaming' AND pg_current_wal_lsn() - replay_lsn < 1048576) IS TRUE)
             FROM pg_stat_replication)
         END";
+/// How far a standby has the WAL, in bytes. NULL while it is still receiving.
+const DETACHED_AT: &str = "
+    SELECT CASE WHEN NOT EXISTS (SELECT FROM pg_stat_wal_receiver)
+    THEN (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::bigint END";
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Postgres {
     /// Each node, with its timeline if it is a primary.
@@ -169,6 +174,53 @@ impl Session {
     async fn timeline(self: Arc<Self>) -> Result<Option<String>> {
         Ok(self.query_row(TIMELINE).await?.try_get(0)?)
     }
+
+    async fn follow(&self, conninfo: &str) -> Result<()> {
+        let change = format!("ALTER SYSTEM SET primary_conninfo = '{}'", conninfo.replace('\'', "''"));
+        self.client.batch_execute(&change).await?;
+        Ok(self.client.batch_execute("SELECT pg_reload_conf()").await?)
+    }
+}
+
+/// Promotes the standby with the most WAL, which alone is sure to have every confirmed commit, and prints its host.
+pub async fn promote(hosts: &[&str]) -> Result<()> {
+    let promotion = async {
+        let mut standbys = Vec::new();
+        // A commit may be on any one standby, so promoting without all of them could lose it.
+        for host in hosts {
+            let session = timeout(DISCOVERY_TIMEOUT, Arc::<Session>::open(&format!("{host}:5432"))).await;
+            standbys.push(
+                session
+                    .context("timeout")
+                    .flatten()
+                    .with_context(|| format!("the standby {host} does not answer"))?,
+            );
+        }
+        // WAL that arrived late could put one ahead of the new primary.
+        for standby in &standbys {
+            standby.follow("").await?;
+        }
+        let mut positions = Vec::<i64>::new();
+        while let Some(standby) = standbys.get(positions.len()) {
+            match Arc::clone(standby).query_row(DETACHED_AT).await?.try_get(0)? {
+                Some(position) => positions.push(position),
+                None => sleep(DISCOVERY_INTERVAL).await,
+            }
+        }
+        let best = (0..hosts.len())
+            .max_by_key(|it| positions[*it])
+            .context("name the standbys")?;
+        let promoted = Arc::clone(&standbys[best]).query_row("SELECT pg_promote()").await?;
+        ensure!(promoted.try_get::<_, bool>(0)?, "{} was not promoted", hosts[best]);
+        for standby in &standbys {
+            standby.follow(&format!("host={}", hosts[best])).await?;
+        }
+        println!("{}", hosts[best]);
+        Ok(())
+    };
+    timeout(PROMOTION_TIMEOUT, promotion)
+        .await
+        .with_context(|| format!("no standby was promoted within {PROMOTION_TIMEOUT:?}"))?
 }
 
 /// Keeps `timeline` up to date until the driver exits. A node that is silent keeps its last answer.
@@ -197,7 +249,7 @@ impl Postgres {
 impl System for Postgres {
     type Connection = Lease;
 
-    fn new(nodes: Vec<DriverNode>) -> Self {
+    fn new(nodes: Vec<DriverNode>, _: usize) -> Self {
         let watch = |node: DriverNode| {
             let timeline = Arc::default();
             tokio::spawn(discover(node.address.clone(), Arc::clone(&timeline)));
@@ -223,6 +275,8 @@ impl System for Postgres {
             sessions: false,
             tls: true,
             credentials: true,
+            shards: false,
+            consumer_groups: false,
         }
     }
 

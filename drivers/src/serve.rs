@@ -31,7 +31,7 @@ use tonic::{
 use crate::{
     access,
     queue::{self, Queued},
-    sessions,
+    sessions, shards,
     system::{Failure, OWN_LOG, Sink, System},
 };
 
@@ -69,7 +69,8 @@ pub async fn listen(driver: impl Driver) -> Result<()> {
 }
 
 struct Service<S> {
-    configured: OnceLock<(Arc<S>, Vec<DriverNode>)>,
+    /// A driver for each shard, and the nodes.
+    configured: OnceLock<(Vec<Arc<S>>, Vec<DriverNode>)>,
     /// Set by Configure, if the system has sessions.
     sessions: Arc<OnceLock<sessions::Service>>,
     consumed: Arc<AtomicU64>,
@@ -80,7 +81,7 @@ struct Service<S> {
 }
 
 impl<S> Service<S> {
-    fn configured(&self) -> Result<&(Arc<S>, Vec<DriverNode>), Status> {
+    fn configured(&self) -> Result<&(Vec<Arc<S>>, Vec<DriverNode>), Status> {
         let configured = self.configured.get();
         configured.ok_or_else(|| Status::failed_precondition("call Configure first"))
     }
@@ -99,9 +100,10 @@ impl<S: System> Driver for Service<S> {
         if nodes.is_empty() {
             return Err(Status::invalid_argument("there are no nodes"));
         }
-        let first = self.configured.set((Arc::new(S::new(nodes.clone())), nodes));
+        let shards = (0..request.get_ref().shards.max(1) as usize).map(|shard| Arc::new(S::new(nodes.clone(), shard)));
+        let first = self.configured.set((shards.collect(), nodes));
         first.map_err(|_| Status::failed_precondition("Configure was already called"))?;
-        if let Some(system) = self.configured()?.0.sessions() {
+        if let Some(system) = self.configured()?.0[0].sessions() {
             let sessions = self
                 .sessions
                 .get_or_init(|| sessions::Service::new(system, S::features()));
@@ -111,9 +113,12 @@ impl<S: System> Driver for Service<S> {
     }
 
     async fn set_up(&self, request: Request<SetUpRequest>) -> Result<Response<SetUpResponse>, Status> {
-        let (system, nodes) = self.configured()?;
+        let (systems, nodes) = self.configured()?;
         let node = &nodes[self.set_ups.fetch_add(1, Ordering::Relaxed) % nodes.len()];
-        within(CALL_TIMEOUT, system.set_up(&node.address)).await?;
+        shards::assign(request.get_ref().shards.clone());
+        for system in systems {
+            within(CALL_TIMEOUT, system.set_up(&node.address)).await?;
+        }
         match self.sessions.get().filter(|_| !request.get_ref().sessions.is_empty()) {
             Some(sessions) => sessions.set_up(request).await,
             None => Ok(Response::new(SetUpResponse {})),
@@ -124,13 +129,17 @@ impl<S: System> Driver for Service<S> {
         &self,
         request: Request<Streaming<PerformRequest>>,
     ) -> Result<Response<Self::PerformStream>, Status> {
-        let system = Arc::clone(&self.configured()?.0);
+        let systems = self.configured()?.0.clone();
         let (messages, sessions) = (Arc::clone(&self.messages), Arc::clone(&self.sessions));
         let mut requests = request.into_inner();
         let (sender, answers) = mpsc::channel(BUFFER);
         tokio::spawn(async move {
             while let Some(Ok(request)) = requests.next().await {
-                let (system, sender) = (Arc::clone(&system), sender.clone());
+                let shard = match request.kind() {
+                    Kind::Request => request.id as usize % systems.len(),
+                    _ => shards::of(&request.log),
+                };
+                let (system, sender) = (Arc::clone(&systems[shard]), sender.clone());
                 let backlog = messages.get().filter(|_| request.kind() == Kind::Ping).cloned();
                 // The sessions answer a ping too, once their own events are written.
                 let is_for_logs = matches!(request.kind(), Kind::Put | Kind::Request);
@@ -151,19 +160,22 @@ impl<S: System> Driver for Service<S> {
 
     async fn consume(&self, _: Request<ConsumeRequest>) -> Result<Response<Self::ConsumeStream>, Status> {
         require(S::features().consumes)?;
-        let (system, nodes) = self.configured()?.clone();
+        let (systems, nodes) = self.configured()?.clone();
         let (sender, messages) = mpsc::channel(BUFFER);
         self.messages.get_or_init(|| sender.clone());
         let count = Arc::clone(&self.consumed);
-        tokio::spawn(async move {
-            let sink = Sink { sender, count };
-            for node in nodes.iter().cycle().take_while(|_| !sink.sender.is_closed()) {
-                if let Err(error) = system.consume(&node.address, &sink).await {
-                    eprintln!("the consumer left {}: {error:#}", node.name);
+        let sink = Sink { sender, count };
+        for system in systems {
+            let (nodes, sink) = (nodes.clone(), sink.clone());
+            tokio::spawn(async move {
+                for node in nodes.iter().cycle().take_while(|_| !sink.sender.is_closed()) {
+                    if let Err(error) = system.consume(&node.address, &sink).await {
+                        eprintln!("the consumer left {}: {error:#}", node.name);
+                    }
+                    sleep(FAILOVER_PAUSE).await;
                 }
-                sleep(FAILOVER_PAUSE).await;
-            }
-        });
+            });
+        }
         Ok(Response::new(queue::stream(messages)))
     }
 
@@ -173,14 +185,17 @@ impl<S: System> Driver for Service<S> {
 
     async fn drain(&self, _: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {
         require(S::features().consumes)?;
-        within(CALL_TIMEOUT, self.configured()?.0.drain()).await?;
+        for system in &self.configured()?.0 {
+            within(CALL_TIMEOUT, system.drain()).await?;
+        }
         let consumed = self.consumed.load(Ordering::SeqCst);
         Ok(Response::new(DrainResponse { consumed }))
     }
 
     async fn read_log(&self, request: Request<ReadLogRequest>) -> Result<Response<Self::ReadLogStream>, Status> {
         require(S::features().reads)?;
-        let items = within(READ_TIMEOUT, self.configured()?.0.read(&request.get_ref().log)).await?;
+        let log = &request.get_ref().log;
+        let items = within(READ_TIMEOUT, self.configured()?.0[shards::of(log)].read(log)).await?;
         Ok(Response::new(stream::iter(items).map(Ok).boxed()))
     }
 
@@ -188,10 +203,13 @@ impl<S: System> Driver for Service<S> {
         &self,
         request: Request<GetReplicaStatusRequest>,
     ) -> Result<Response<ReplicaStatus>, Status> {
-        let (system, nodes) = self.configured()?;
+        let (systems, nodes) = self.configured()?;
         let name = &request.get_ref().node;
         let node = nodes.iter().find(|node| node.name == *name);
         let node = node.ok_or_else(|| Status::invalid_argument(format!("there is no node `{name}`")))?;
+        let system = systems
+            .get(request.get_ref().shard as usize)
+            .ok_or_else(|| Status::invalid_argument("there is no such shard"))?;
         Ok(Response::new(within(CALL_TIMEOUT, system.status(node)).await?))
     }
 }
@@ -285,7 +303,7 @@ mod tests {
     impl System for Scripted {
         type Connection = ();
 
-        fn new(_: Vec<DriverNode>) -> Self {
+        fn new(_: Vec<DriverNode>, _: usize) -> Self {
             Self
         }
 

@@ -263,6 +263,14 @@ impl Connections {
     }
 }
 
+/// Returns a name that exactly the sessions that compete for the same messages share.
+pub fn subscription(session: &Session) -> String {
+    match session.group.as_str() {
+        "" => format!("{}-{}", session.user, session.device),
+        group => group.to_owned(),
+    }
+}
+
 pub struct Service {
     features: DriverFeatures,
     connections: Arc<Connections>,

@@ -25,8 +25,8 @@ pub trait System: Send + Sync + 'static {
     /// A connection on which one put can be sent.
     type Connection: Send;
 
-    /// Creates the driver. The nodes are not running yet.
-    fn new(nodes: Vec<DriverNode>) -> Self;
+    /// Creates the driver of one shard, which is 0 unless the features include `shards`. The nodes are not running yet.
+    fn new(nodes: Vec<DriverNode>, shard: usize) -> Self;
 
     fn features() -> DriverFeatures;
 
@@ -76,6 +76,7 @@ pub enum Failure {
 }
 
 /// The stream of consumed messages to firedrill.
+#[derive(Clone)]
 pub struct Sink {
     pub sender: mpsc::Sender<Queued<ConsumedMessage>>,
     pub count: Arc<AtomicU64>,

@@ -469,7 +469,13 @@ mod tests {
     fn topics_and_second_devices_are_refused() {
         let accepts = |device, inbox: &str| {
             let (user, inbox) = ("u1".to_owned(), inbox.to_owned());
-            Xmpp.check(&Session { user, device, inbox }).is_ok()
+            Xmpp.check(&Session {
+                user,
+                device,
+                inbox,
+                ..Session::default()
+            })
+            .is_ok()
         };
         assert_eq!(
             [accepts(1, "u1"), accepts(2, "u1"), accepts(1, "t1")],

@@ -5,6 +5,8 @@ image: firedrill:local
 allowDeploy: true
 # Images that scenarios may deploy or roll out. The chat service needs no entry.
 allowImages: []
+# Programs in `image` that scenarios may name as their `driver`. They run in the controller and the generators.
+allowDrivers: []
 # The storage class of deployed nodes. Defaults to the cluster's.
 storageClass: ""
 

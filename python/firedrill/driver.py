@@ -1,6 +1,7 @@
 """A base class for drivers. docs/drivers.md in the repository is the guide."""
 
 import asyncio
+import collections
 import contextlib
 import errno
 import os
@@ -65,6 +66,11 @@ class Session:
     user: str
     device: int
     inbox: str
+    group: str = ""  # If set, each message must reach one member of this consumer group.
+
+
+def _session(message):
+    return Session(message.user, message.device, message.inbox, message.group)
 
 
 @dataclass
@@ -75,6 +81,7 @@ class Operation:
     log: str
     body: bytes
     item: int
+    timeout: float  # In seconds.
 
     @property
     def inbox(self):
@@ -129,7 +136,7 @@ class Driver:
     read(log)               Returns the whole log as pairs of position and body.
     consume(deliver)        Awaits `deliver(log, body, position=None)` for each message. Called again when it ends.
     drain()                 Returns whether the consumer has received all that the broker holds.
-    status(node)            Returns a `Status`.
+    status(node)            Returns a `Status`. With `accepts_shards`, it also gets the shard.
     connect(connection)     Logs in, subscribes, calls `connection.ready`, and awaits `connection.deliver` for each
                             message until the connection ends. A disconnect cancels it.
     send(connection, op)    Sends `op.body` to `op.inbox`.
@@ -151,11 +158,16 @@ class Driver:
     idempotent = False
     #: Whether the driver applies `credentials`, and `tls`. Otherwise a scenario that sets them is refused.
     accepts_credentials = accepts_tls = False
+    #: The same for `shards`, and for `Session.group`.
+    accepts_shards = accepts_consumer_groups = False
     #: Each `Node` by name, from `start` on.
     nodes: dict
     #: What the scenario sets, from `start` on.
     credentials: Credentials | None = None
     tls: Tls | None = None
+    #: With `accepts_shards`: their number, from `start` on, and the shard of each log and inbox, from `set_up` on.
+    shards: int
+    shard_of: dict
 
     def run(self):
         """Serves firedrill, and exits the process when standard input ends."""
@@ -283,6 +295,8 @@ class _Service(driver_pb2_grpc.DriverServicer):
     async def Configure(self, request, context):
         driver = self.driver
         driver.nodes = {}
+        if driver.accepts_shards:
+            driver.shards = request.shards or 1
         for node in request.nodes:
             host, port = node.address.rsplit(":", 1)
             driver.nodes[node.name] = Node(node.name, host.strip("[]"), int(port), dict(node.direct), dict(node.advertised))
@@ -303,15 +317,19 @@ class _Service(driver_pb2_grpc.DriverServicer):
                 sessions=self.has("connect"),
                 tls=driver.accepts_tls,
                 credentials=driver.accepts_credentials,
+                shards=driver.accepts_shards,
+                consumer_groups=driver.accepts_consumer_groups,
             )
         except Exception as error:
             _crash(error)
 
     async def SetUp(self, request, context):
+        if self.driver.accepts_shards:
+            self.driver.shard_of = collections.defaultdict(int, request.shards)
         if not self.has("set_up"):
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, "the driver does not define `set_up`")
         async with self.unavailable_on_error(context):
-            await self.driver.set_up(list(request.logs), [Session(it.user, it.device, it.inbox) for it in request.sessions])
+            await self.driver.set_up(list(request.logs), list(map(_session, request.sessions)))
         return pb.SetUpResponse()
 
     async def ReadLog(self, request, context):
@@ -322,7 +340,8 @@ class _Service(driver_pb2_grpc.DriverServicer):
 
     async def GetReplicaStatus(self, request, context):
         async with self.unavailable_on_error(context):
-            status = await self.driver.status(self.driver.nodes[request.node])
+            shard = [request.shard] if self.driver.accepts_shards else []
+            status = await self.driver.status(self.driver.nodes[request.node], *shard)
             return pb.ReplicaStatus(**{**vars(status), "role": f"ROLE_{status.role.upper()}"})
 
     async def Consume(self, request, context):
@@ -387,7 +406,7 @@ class _Service(driver_pb2_grpc.DriverServicer):
             task.cancel()
 
         async def attempt():
-            op = Operation(self.driver.nodes.get(request.node), request.log, request.body, request.item)
+            op = Operation(self.driver.nodes.get(request.node), request.log, request.body, request.item, request.timeout_ms / 1000)
             try:
                 fields = {"position": await self.perform(request, op)}
                 outcome, reason = _Response.OUTCOME_OK, ""
@@ -446,7 +465,7 @@ class _Service(driver_pb2_grpc.DriverServicer):
         return getattr(self.driver, name)
 
     async def connect(self, request, op):
-        session = Session(request.session.user, request.session.device, request.session.inbox)
+        session = _session(request.session)
         connection = self.connections[request.connection] = Connection(request.connection, session, op.node, self.events)
         connection._task = self.spawn(self.hold(connection))
         try:

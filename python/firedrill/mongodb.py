@@ -22,13 +22,13 @@ PRIMARY, SECONDARY = 1, 2
 STATUS_TTL = 0.1
 # Members learn each other's position from heartbeats, which are 2 s apart.
 LAG_MAX = timedelta(seconds=5)
-# Seconds until pymongo gives an operation up. This is the default `timeout` of a load.
-TIMEOUT = 2
+# Seconds until pymongo gives a status query up.
+STATUS_TIMEOUT = 2
 
 
-async def call(operation):
+async def call(operation, timeout):
     """Awaits `operation` under pymongo's own timeout. Cancelling it instead can break a lock of the client."""
-    with pymongo.timeout(TIMEOUT):
+    with pymongo.timeout(timeout):
         task = asyncio.create_task(operation)
     # Its error is of no interest once the caller has left.
     task.add_done_callback(asyncio.Task.exception)
@@ -75,10 +75,10 @@ class MongoDriver(Driver):
         # A retry changes the document too, so that it waits for the write concern like the first attempt.
         attempts = {"$add": [{"$ifNull": ["$attempts", 0]}, 1]}
         fields = {"log": op.log, "body": op.body, "at": {"$ifNull": ["$at", "$$NOW"]}, "attempts": attempts}
-        await call(self.items.update_one({"_id": f"{op.log}/{op.item:020}"}, [{"$set": fields}], upsert=True))
+        await call(self.items.update_one({"_id": f"{op.log}/{op.item:020}"}, [{"$set": fields}], upsert=True), op.timeout)
 
     async def request(self, op):
-        await call(self.write_marker(self.w))
+        await call(self.write_marker(self.w), op.timeout)
 
     async def read(self, log):
         # After a majority has the marker, it has every earlier write that will survive.
@@ -94,7 +94,7 @@ class MongoDriver(Driver):
             asked, status = time.monotonic(), Status("none")
             # A member without a configuration answers with an error.
             with contextlib.suppress(OperationFailure):
-                status = parse_status(await call(self.admins[node.name].command("replSetGetStatus")))
+                status = parse_status(await call(self.admins[node.name].command("replSetGetStatus"), STATUS_TIMEOUT))
             self.statuses[node.name] = asked, status
         return status
 

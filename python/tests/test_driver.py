@@ -18,10 +18,10 @@ SCRIPTED = Path(__file__).with_name("scripted_driver.py")
 
 
 class Harness:
-    def __init__(self, process, channel):
+    def __init__(self, process, channel, **settings):
         self.process, self.rpc = process, driver_pb2_grpc.DriverStub(channel)
         node = pb.DriverNode(name="n1", address="127.0.0.1:7", direct={"admin": "127.0.0.1:8"})
-        self.features = self.call("Configure", pb.ConfigureRequest(nodes=[node]))
+        self.features = self.call("Configure", pb.ConfigureRequest(nodes=[node], **settings))
         self.requests, self.ids, self.answered = queue.Queue(), itertools.count(1), {}
         self.responses = self.call("Perform", iter(self.requests.get, None))
 
@@ -51,12 +51,12 @@ class Harness:
 
 
 @contextlib.contextmanager
-def started(*arguments):
+def started(*arguments, **settings):
     pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
     with subprocess.Popen([sys.executable, *arguments], text=True, **pipes) as process:
         try:
             with grpc.insecure_channel(process.stdout.readline().strip(), [("grpc.enable_http_proxy", 0)]) as channel:
-                harness = Harness(process, channel)
+                harness = Harness(process, channel, **settings)
                 yield harness
                 harness.requests.put(None)
         finally:
@@ -211,3 +211,18 @@ def test_paused_connection_neither_hands_over_nor_acknowledges(driver):
     assert driver.perform("RESUME", connection=2) == OK
     assert next(events).connection == 2
     assert driver.notes() == ["acknowledged 3", "closed", "acknowledged 2"]
+
+
+def test_settings_reach_a_driver_that_accepts_them():
+    program = subclass(
+        "accepts_credentials = accepts_tls = accepts_shards = accepts_consumer_groups = True",
+        "async def set_up(self, logs, sessions): self.seen = [sessions[0].group, self.shards, self.shard_of['t1']]",
+        "async def request(self, op): self.seen += [op.timeout, self.credentials.password, self.tls.server_name]",
+        "async def status(self, node, shard): return firedrill.Status('leader', term=shard, version=repr(self.seen))",
+    )
+    with started("-c", program, shards=3, credentials={"password": "secret"}, tls={"server_name": "a.test"}) as driver:
+        assert all(getattr(driver.features, it) for it in ("credentials", "tls", "shards", "consumer_groups"))
+        driver.call("SetUp", pb.SetUpRequest(sessions=[{"group": "g"}], shards={"t1": 1}))
+        assert driver.perform("REQUEST", timeout_ms=7500) == OK
+        status = driver.call("GetReplicaStatus", pb.GetReplicaStatusRequest(node="n1", shard=2))
+        assert (status.term, status.version) == (2, repr(["g", 3, 1, 7.5, "secret", "a.test"]))

@@ -109,6 +109,15 @@ portable:
     - the move of shards to two new servers; one joins, and another replica of the same data may add work instead of capacity
   settle: { timeout: 90s }
   timelines:
+    - needs: ["load[0].send", system.operations.after_join]
+      system: { spares: 1 }
+      steps: &logins
+        # An assumed half of the users stand in for the new ones: they log in as the surge begins.
+        - &away { at: 0s, disconnect: { share: 0.5 }, heal_after: 3s }
+        - &rise { at: 3s, load: { factor: 17.24 }, heal_after: 30s }
+        - { at: 11s, add_nodes: { nodes: [$spare], expect_outcome: completed, timeout: 2m } }
+    - { needs: ["load[0].send", system.operations.add_member], system: { spares: 1 }, steps: *logins }
+    - { needs: ["load[0].send"], not_carried_over: [the added server; the system has no operation for it], steps: [*away, *rise] }
     - needs: [system.operations.add_member]
       system: { spares: 1 }
       steps: &surge

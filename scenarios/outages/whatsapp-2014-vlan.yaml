@@ -66,8 +66,12 @@ portable:
     - the ratio of each cut to the election timeout; a system that takes over 4 s to detect a failure sees only delays
   settle: { timeout: 90s }
   timelines:
-    - steps:
-        - { at: 0s, flap: { partition: { all_nodes: true, plane: peer }, on: 4s, off: 3s, times: 9 } }
+    - needs: ["load[0].send"]
+      steps:
+        - &flap { at: 0s, flap: { partition: { all_nodes: true, plane: peer }, on: 4s, off: 3s, times: 9 } }
+        # The outage ended with a restart, after which every user logged in again.
+        - { at: 75s, restart_clients: { share: 1 } }
+    - steps: [*flap]
 profiles:
   documented:
     description: >-

@@ -21,21 +21,7 @@ system:
     - --cluster_advertise={address:peer}
     - --routes={peers}
   operations:
-    # Gives the stream a replica on every member, up to five. Bash sends the two JetStream API requests, so no NATS tool is needed.
-    after_join:
-      - bash
-      - -c
-      - |
-        request() (
-          exec 3<>/dev/tcp/127.0.0.1/{port:client}
-          printf 'CONNECT {{}}\r\nSUB reply.{name} 1\r\nPUB $JS.API.STREAM.%s.firedrill reply.{name} %d\r\n%s\r\n' "$1" "${{#2}}" "$2" >&3
-          timeout 2 grep -m 1 '^{{' <&3
-        )
-        replicas=\"num_replicas\":$(echo "{peers}" | tr , '\n' | head -n 5 | wc -l),
-        until config=$(request INFO | sed -n 's/.*"config":\(.*\),"created".*/\1/p'); [[ $config == *$replicas* ]]; do
-          [ -z "$config" ] || request UPDATE "$(echo "$config" | sed "s/\"num_replicas\":[0-9]*,/$replicas/")"
-          sleep 0.5
-        done
+    after_join: [firedrill-driver, nats, scale, "{listen:client}", "{peers}"]
   ready: { tcp: client }
   driver: [firedrill-driver, nats]
   # A message whose acknowledgement is lost is delivered again, after later ones.

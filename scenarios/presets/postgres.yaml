@@ -21,26 +21,7 @@ system:
     - |
       [ -e "$PRIMARY" ] || echo "$NODES" | cut -d, -f1 > "$PRIMARY"
       cat > promote <<'END'
-      set -e
-      ask() {{ psql -h "$1" -XAtqc "$2"; }}
-      follow() {{ ask "$1" "ALTER SYSTEM SET primary_conninfo = '$2'" && ask "$1" "SELECT FROM pg_reload_conf()"; }}
-      standbys=$(echo "$NODES" | tr , '\n' | grep -vxFf "$PRIMARY")
-      # A commit may be on any one standby, so promoting without all of them could lose it.
-      for node in $standbys; do ask "$node" 'SELECT' || {{ echo "the standby $node does not answer" >&2; exit 1; }}; done
-      # Detach the standbys first. WAL that arrived late could put one ahead of the new primary.
-      for node in $standbys; do follow "$node" ""; done
-      for node in $standbys; do
-        for try in $(seq 100); do [ "$(ask "$node" 'SELECT pid FROM pg_stat_wal_receiver')" ] || continue 2; sleep 0.1; done
-        echo "$node is still receiving WAL" >&2; exit 1
-      done
-      # Only the standby with the most WAL is sure to have every confirmed commit.
-      best=$(for node in $standbys; do
-        ask "$node" "SELECT greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0', '$node'"
-      done | sort -n | tail -n 1 | cut -d'|' -f2)
-      echo "$best" > "$PRIMARY"
-      [ "$(ask "$best" 'SELECT pg_promote()')" = t ]
-      for node in $standbys; do follow "$node" "host=$best"; done
-      echo "promoted $best"
+      best=$(firedrill-driver postgres promote $(echo "$NODES" | tr , '\n' | grep -vxFf "$PRIMARY")) && echo "$best" | tee "$PRIMARY"
       END
   command:
     - sh

@@ -36,9 +36,21 @@ def valkey(host, port):
 
 
 def postgres(_host, _port):
-    primary = f"host={os.environ['NODES']} target_session_attrs=primary"
+    primary = f"host={os.environ['NODES']} user=postgres target_session_attrs=primary"
     statement = "CREATE TABLE IF NOT EXISTS independent (n int); INSERT INTO independent VALUES (1)"
     return lambda: "INSERT" in call("psql", "-X", primary, "-c", statement)
+
+
+def patroni(host, port):
+    return postgres(host, port)
+
+
+def mongodb(host, port):
+    import pymongo
+
+    # The driver uses the asynchronous client.
+    items = pymongo.MongoClient(host, int(port), replicaSet="firedrill", w="majority", timeoutMS=1000 * TIMEOUT).independent.items
+    return lambda: items.insert_one({}).acknowledged
 
 
 def nats(host, port):
@@ -63,7 +75,8 @@ def main():
     if len(sys.argv) != 5:
         sys.exit(__doc__)
     system, address, seconds, output = sys.argv[1:]
-    write = {client.__name__: client for client in (etcd, valkey, postgres, nats, rabbitmq)}[system](*address.rsplit(":", 1))
+    clients = (etcd, valkey, postgres, patroni, mongodb, nats, rabbitmq)
+    write = {client.__name__: client for client in clients}[system](*address.rsplit(":", 1))
     successes, longest_failure = [], 0
     first_deadline, end = time.monotonic() + 1, time.monotonic() + float(seconds)
     while (began := time.monotonic()) < end:

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Runs the faults, outages and migrations on the presets with a `put` load, and writes docs/systems/results.md.
+"""Runs the faults, outages and migrations on the presets, and writes docs/systems/results.md.
 
 Needs the servers (install.sh) on PATH and the Python packages in requirements.txt. Repeat the command to continue after an
-interruption: a run that has a verdict is kept. Exits with 1 if a selected run has no verdict or an unexpected one.
+interruption: a run that has a verdict is kept, and so is the row of a cell without runs.
+Exits with 1 if a selected run has no verdict or an unexpected one.
 """
 
 import argparse
@@ -10,6 +11,7 @@ import dataclasses
 import json
 import pathlib
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -20,22 +22,31 @@ sys.dont_write_bytecode = True
 from results_page import VERDICTS, agrees, load, page  # noqa: E402
 
 HERE = pathlib.Path(__file__).resolve().parent
-# For each system, the command that prints its version, and how many seconds a fault lasts: longer than its failover.
+# For each system, the command that prints its version unless its log does, and how many seconds a fault lasts: longer than its failover.
 SYSTEMS = {
     "nats": ("nats-server --version", {"kill": 10, "freeze": 10, "partition": 10}),
     "rabbitmq": ("rabbitmqctl version", {"kill": 3, "freeze": 15, "partition": 15}),
     "postgres": ("postgres --version", {"kill": 4, "freeze": 4, "partition": 4}),
     "valkey": ("valkey-server --version", {"kill": 5, "freeze": 5, "partition": 5}),
     "etcd": ("etcd --version", {"kill": 4, "freeze": 4, "partition": 4}),
+    "mongodb": ("mongod --version", {"kill": 15}),
+    "patroni": ("patroni --version", {"kill": 25}),
+    "ejabberd": (None, {"kill": 3}),
+    "mosquitto": ("mosquitto -h", {"kill": 3}),
+    "rabbitmq-mqtt": ("rabbitmqctl version", {"kill": 3}),
 }
+# The systems whose users hold sessions, with their protocol.
+SESSIONS = {"ejabberd": "xmpp", "mosquitto": "mqtt", "rabbitmq-mqtt": "mqtt"}
 FAULTS = ["none", "kill", "freeze", "partition", "power-loss", "rolling-restart"]
 OUTAGES = ["whatsapp-2014-vlan", "whatsapp-2014-migration", "whatsapp-2017-bad-update", "meta-2021-backbone", "telegram-2014-surge"]
-MIGRATIONS = ["etcd-upgrade", "etcd-replace-member"]
+MIGRATIONS = ["etcd-upgrade", "etcd-replace-member", "ejabberd-remove-node", "ejabberd-replace-node", "ejabberd-rolling-restart"]
 # Scenarios that lose acknowledged writes, each with its control.
 LOSSES = {
     "valkey-plain-failover": "valkey-coordinated-failover",
     "postgres-async-promotion": "postgres-sync-promotion",
     "nats-power-loss": "nats-power-loss-sync-always",
+    "mongodb-w1-rollback": "mongodb-majority",
+    "patroni-async-partition": "patroni-sync-partition",
 }
 RUN_TIMEOUT_S = 600
 
@@ -63,7 +74,7 @@ def fault_scenario(system, fault, at=1):
     heal = f"{SYSTEMS[system][1].get(fault, 1)}s"
     step = {
         "none": None,
-        "kill": {"kill": "leader", "heal_after": heal},
+        "kill": {"kill": {"node": "n1"} if system in SESSIONS else "leader", "heal_after": heal},
         "freeze": {"freeze": "leader", "heal_after": heal},
         "partition": {"isolate": {"target": "leader", "plane": "peer"}, "heal_after": heal},
         "power-loss": {"power_loss": "all", "heal_after": heal},
@@ -84,26 +95,58 @@ def independent_scenario(system):
     seconds = str(SYSTEMS[system][1]["kill"] + 12)
     command = [sys.executable, str(HERE / "independent_client.py"), system, "{address:client}", seconds, "{dir}/independent.json"]
     node = {"valkey": {"node": "s1"}, "postgres": {"node": "n3"}}.get(system, "any_follower")
-    scenario["steps"].insert(0, {"at": "0s", "exec": {"on": node, "command": command}})
+    scenario["steps"].insert(0, {"at": "0s", "exec": {"on": node, "command": command, "timeout": "2m"}})
     # The data checks would report the second client's messages as phantoms.
     return scenario | {"name": f"{system}-independent", "expect": {"checks": ["coverage", "assumptions"]}}
 
 
-def cells():
+def independent_sessions_scenario(system, out):
+    """A cut between the nodes, or a freeze of the only one, while independent_sessions.py runs beside the driver."""
+    scenario, directory = fault_scenario(system, "none"), out / f"{system}-independent/1"
+    hosts, fault = ["n1", "n2", "n3"], {"partition": {"all_nodes": True, "plane": "peer"}}
+    if system == "mosquitto":
+        hosts, fault = ["n1", "n1"], {"freeze": "all"}
+        scenario["system"]["env"] = {"CONFIG": "listener 1883"}
+    client = shlex.join([sys.executable, str(HERE / "independent_sessions.py"), SESSIONS[system], "12", str(directory), *hosts])
+    scenario["system"] |= {"driver_network": "nodes", "driver": ["sh", "-c", f"{client} & exec firedrill-driver {SESSIONS[system]}"]}
+    wait = ["sh", "-c", 'touch "$0/go"; until [ -e "$0/independent.json" ]; do sleep 0.5; done', str(directory)]
+    steps = [{"at": "0s", "exec": {"on": {"node": "n1"}, "command": wait}}, {"at": "5s", **fault, "heal_after": "2500ms"}]
+    return scenario | {"name": f"{system}-independent", "steps": steps}
+
+
+def crowded(system, outage, out):
+    """Writes a preset with 1,000 users, and returns its path. The surge multiplies the rate by 17."""
+    load = {"send": {"users": 1000}, "rate": "20/s" if "surge" in outage else "100/s", "probe": "10/s"}
+    path = out / "presets" / outage / f"{system}.yaml"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(json.dumps({"system": {"preset": system}, "load": [load]}))
+    return path
+
+
+def cells(out):
     def shipped(section, name, exits=(0,)):
         return Cell(section, name.split("-")[0], name, [HERE / f"{name}.yaml"], exits)
 
-    # A violated check is a result about the system, wherever no scenario states what to expect.
+    # A violated check or loss budget is a result about the system, wherever no scenario states what to expect.
     for fault in FAULTS:
-        exits = (0,) if fault == "none" else (0, 7)
-        yield from (Cell("faults", system, fault, fault_scenario(system, fault), exits) for system in SYSTEMS)
+        exits = (0,) if fault == "none" else (0, 6, 7)
+        systems = [system for system, (_, lasts) in SYSTEMS.items() if fault in ("none", "kill") or "freeze" in lasts]
+        yield from (Cell("faults", system, fault, fault_scenario(system, fault), exits) for system in systems)
     for loss, control in LOSSES.items():
         yield from (shipped("losses", loss, (7,)), shipped("losses", control))
     yield from (shipped("migrations", name) for name in MIGRATIONS)
-    yield from (Cell("independent", system, "independent", independent_scenario(system)) for system in SYSTEMS)
+    for system in SYSTEMS:
+        scenario = independent_sessions_scenario(system, out) if system in SESSIONS else independent_scenario(system)
+        yield Cell("independent", system, "independent", scenario)
     for system in ["nats", "rabbitmq"]:
         for outage in OUTAGES:
             yield Cell("outages", system, outage, [HERE.parent / f"outages/{outage}.yaml", "--system", system], (0, 7))
+    yield from (shipped("sessions", "ejabberd-2014-split", (7,)), shipped("sessions", "ejabberd-2014-restart"))
+    for system in SESSIONS:
+        for outage in OUTAGES:
+            if "migration" not in outage and (system, outage) != ("mosquitto", "whatsapp-2014-vlan"):
+                arguments = [HERE.parent / f"outages/{outage}.yaml", "--system", crowded(system, outage, out)]
+                yield Cell("sessions", system, outage, arguments, (0, 6, 7))
 
 
 def run(args, cell, seed):
@@ -127,8 +170,9 @@ def run(args, cell, seed):
             command = [*limit, args.firedrill, "run", *scenario, "--seed", str(seed), "--keep-data", "--out", directory]
             code = subprocess.call(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
         if code in VERDICTS:
-            version = re.search(r"\d+(\.\d+)+", subprocess.getoutput(SYSTEMS[cell.system][0]))
-            independent = next((json.loads(file.read_text()) for file in directory.glob("systems/*/*/independent.json")), None)
+            from_log = shlex.join(["grep", "-rhoE", f"{cell.system} [0-9.]+", str(directory / "logs")])
+            version = re.search(r"\d+(\.\d+)+", subprocess.getoutput(SYSTEMS[cell.system][0] or from_log))
+            independent = next((json.loads(file.read_text()) for file in directory.rglob("independent.json")), None)
             extra = {"version": version and version[0], "independent": independent, "jobs": args.jobs}
             (directory / "extra.json").write_text(json.dumps(extra))
         # Node data is large, and the directory may be in memory.
@@ -152,7 +196,7 @@ def main():
     parser.add_argument("--page", type=pathlib.Path, default=HERE.parents[1] / "docs/systems/results.md")
     args = parser.parse_args()
 
-    everything = list(cells())
+    everything = list(cells(args.out.resolve()))
     selected = [cell for cell in everything if re.search(args.only, cell.name)]
     if not selected:
         parser.error(f"no cell matches {args.only!r}; the cells are {', '.join(cell.name for cell in everything)}")
@@ -163,7 +207,7 @@ def main():
         expected = list(pool.map(lambda job: run(args, *job), runs))
     finally:
         pool.shutdown(cancel_futures=True)
-        args.page.write_text(page(everything, SYSTEMS, args.out))
+        args.page.write_text(page(everything, SYSTEMS, args.out, args.page.read_text() if args.page.exists() else ""))
     print(f"wrote {args.page}; {sum(expected)} of {len(runs)} runs ended as expected")
     sys.exit(0 if all(expected) else 1)
 

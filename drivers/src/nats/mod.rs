@@ -1,4 +1,4 @@
-//! NATS JetStream: one replicated stream with a subject for each log, and one durable pull consumer.
+//! NATS JetStream: for each shard, one replicated stream with a subject for each log, and one durable pull consumer.
 
 mod subscribers;
 
@@ -33,9 +33,12 @@ use crate::{
     system::{Failure, Sink, System, direct},
 };
 
-/// The name of the stream and its consumer, and the first token of each subject.
+/// The name of the first shard's stream, and of each stream's consumer.
 const NAME: &str = "firedrill";
 const MAX_REPLICAS: usize = 3;
+/// The most that JetStream allows.
+const MAX_SCALED_REPLICAS: usize = 5;
+const SCALE_ATTEMPTS: usize = 50;
 /// How long the server holds a pull request. It always answers by then, so silence means a failure.
 const PULL_EXPIRY: Duration = Duration::from_millis(500);
 const PULL_BATCH: usize = 500;
@@ -50,7 +53,52 @@ const MAX_LAG: u64 = 100;
 /// A log is read in this many ranges at once, because each message takes a round trip.
 const READ_RANGES: u64 = 16;
 
+/// Returns the name of a shard's stream, which is also the first token of its subjects.
+fn stream_name(shard: usize) -> String {
+    match shard {
+        0 => NAME.to_owned(),
+        _ => format!("{NAME}-{shard}"),
+    }
+}
+
+/// Gives each stream a replica on each of `members` servers. Retries, because the meta leader may not know a new one yet.
+pub async fn scale(address: &str, members: usize) -> Result<()> {
+    let num_replicas = members.min(MAX_SCALED_REPLICAS);
+    let attempt = async || {
+        let jetstream = Session::open(address).await?.jetstream;
+        for shard in 0.. {
+            let config = match jetstream.get_stream(stream_name(shard)).await {
+                Err(error) if shard > 0 && is_not_found(&error.kind()) => break,
+                stream => stream?.cached_info().config.clone(),
+            };
+            if config.num_replicas != num_replicas {
+                let updated = jetstream
+                    .update_stream(stream::Config { num_replicas, ..config })
+                    .await?;
+                ensure!(
+                    updated.config.num_replicas == num_replicas,
+                    "the server ignored the new size"
+                );
+            }
+        }
+        Ok(())
+    };
+    for _ in 0..SCALE_ATTEMPTS {
+        match timeout(Duration::from_secs(2), attempt())
+            .await
+            .context("no answer")
+            .flatten()
+        {
+            Ok(()) => return Ok(()),
+            Err(error) => eprintln!("{error:#}"),
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    anyhow::bail!("the streams do not have {num_replicas} replicas after {SCALE_ATTEMPTS} attempts")
+}
+
 pub struct Nats {
+    stream: String,
     nodes: Vec<DriverNode>,
     sessions: Shared<Session>,
 }
@@ -111,8 +159,8 @@ impl Session {
         let _ = self.lost.clone().wait_for(|lost| *lost).await;
     }
 
-    async fn pull(&self, sink: &Sink) -> Result<()> {
-        let consumer = self.jetstream.get_consumer_from_stream(NAME, NAME);
+    async fn pull(&self, stream: &str, sink: &Sink) -> Result<()> {
+        let consumer = self.jetstream.get_consumer_from_stream(NAME, stream);
         let consumer: PullConsumer = timeout(CONSUMER_TIMEOUT, consumer).await??;
         loop {
             let batch = consumer.batch().max_messages(PULL_BATCH).expires(PULL_EXPIRY);
@@ -145,7 +193,7 @@ impl Nats {
         let attempts = self.nodes.iter().map(|node| {
             Box::pin(async move {
                 let session = self.sessions.connect(&node.address).await?;
-                let stream = session.jetstream.get_stream(NAME).await.inspect_err(|error| {
+                let stream = session.jetstream.get_stream(&self.stream).await.inspect_err(|error| {
                     not_found.fetch_add(is_not_found(&error.kind()).into(), Ordering::Relaxed);
                 })?;
                 let cluster = stream.cached_info().cluster.as_ref();
@@ -166,9 +214,13 @@ impl Nats {
 impl System for Nats {
     type Connection = Session;
 
-    fn new(nodes: Vec<DriverNode>) -> Self {
-        let sessions = Shared::default();
-        Self { nodes, sessions }
+    fn new(nodes: Vec<DriverNode>, shard: usize) -> Self {
+        let (stream, sessions) = (stream_name(shard), Shared::default());
+        Self {
+            stream,
+            nodes,
+            sessions,
+        }
     }
 
     fn features() -> DriverFeatures {
@@ -184,6 +236,8 @@ impl System for Nats {
             sessions: true,
             tls: true,
             credentials: true,
+            shards: true,
+            consumer_groups: true,
         }
     }
 
@@ -194,8 +248,8 @@ impl System for Nats {
     async fn set_up(&self, address: &str) -> Result<()> {
         let jetstream = self.sessions.connect(address).await?.jetstream;
         let stream = jetstream.create_stream(stream::Config {
-            name: NAME.to_owned(),
-            subjects: vec![format!("{NAME}.*")],
+            name: self.stream.clone(),
+            subjects: vec![format!("{}.*", self.stream)],
             num_replicas: self.replicas(),
             // Longer than the retries of any put.
             duplicate_window: Duration::from_secs(3600),
@@ -220,7 +274,7 @@ impl System for Nats {
         let message = PublishMessage::build()
             .message_id(format!("{}/{}", put.log, put.item))
             .payload(put.body.into());
-        let subject = format!("{NAME}.{}", put.log);
+        let subject = format!("{}.{}", self.stream, put.log);
         let publish = async { session.jetstream.send_publish(subject, message).await?.await };
         let answer = tokio::select! {
             biased;
@@ -233,7 +287,7 @@ impl System for Nats {
     async fn consume(&self, address: &str, sink: &Sink) -> Result<()> {
         let session = timeout(CONSUMER_TIMEOUT, Session::open(address)).await??;
         tokio::select! {
-            pulled = session.pull(sink) => pulled,
+            pulled = session.pull(&self.stream, sink) => pulled,
             () = session.closed() => anyhow::bail!("connection lost"),
         }
     }
@@ -257,7 +311,7 @@ impl System for Nats {
         let Some((session, stream)) = self.stream().await? else {
             return Ok(Vec::new());
         };
-        let subject = format!("{NAME}.{log}");
+        let subject = format!("{}.{log}", self.stream);
         let length = stream.cached_info().state.last_sequence / READ_RANGES + 1;
         let ranges = (0..READ_RANGES).map(|i| read_range(&stream, &subject, i * length + 1, (i + 1) * length));
         let ranges = futures_util::stream::FuturesOrdered::from_iter(ranges);
@@ -272,7 +326,12 @@ impl System for Nats {
         let report = http_get(direct(node, "monitor")?, "/jsz?accounts=true&streams=true").await?;
         let server = self.sessions.connect(direct(node, "client")?).await?.client;
         let server = server.server_info();
-        let (role, in_sync) = role(&serde_json::from_str(&report)?, &server.server_name, self.replicas())?;
+        let (role, in_sync) = role(
+            &serde_json::from_str(&report)?,
+            &self.stream,
+            &server.server_name,
+            self.replicas(),
+        )?;
         Ok(ReplicaStatus {
             role: role.into(),
             term: 0,
@@ -337,10 +396,10 @@ fn is_in_touch(peer: &stream::PeerInfo) -> bool {
 }
 
 /// Returns the role of `server` in the stream's group, and whether it is in sync, from its `/jsz` report.
-fn role(report: &Value, server: &str, size: usize) -> Result<(Role, Option<bool>)> {
+fn role(report: &Value, name: &str, server: &str, size: usize) -> Result<(Role, Option<bool>)> {
     let accounts = report["account_details"].as_array().into_iter().flatten();
     let mut streams = accounts.flat_map(|account| account["stream_detail"].as_array().into_iter().flatten());
-    let Some(stream) = streams.find(|stream| stream["name"] == NAME) else {
+    let Some(stream) = streams.find(|stream| stream["name"] == name) else {
         return Ok((Role::None, None));
     };
     let Some(cluster) = serde_json::from_value::<Option<ClusterInfo>>(stream["cluster"].clone())? else {
@@ -367,7 +426,13 @@ mod tests {
     fn role_of_n1<const N: usize>(leader: &str, peers: [(u64, u64); N]) -> (Role, Option<bool>) {
         let peers = peers.map(|(ms, lag)| json!({"name": "n", "current": false, "active": ms * 1_000_000, "lag": lag}));
         let stream = json!({"name": NAME, "cluster": {"leader": leader, "replicas": peers[..]}});
-        role(&json!({"account_details": [{"stream_detail": [stream]}]}), "n1", 3).unwrap()
+        role(
+            &json!({"account_details": [{"stream_detail": [stream]}]}),
+            NAME,
+            "n1",
+            3,
+        )
+        .unwrap()
     }
 
     #[test]

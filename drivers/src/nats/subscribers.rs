@@ -1,6 +1,6 @@
-//! Sessions on JetStream: each inbox is a subject of the stream, and each session has a durable pull consumer.
+//! Sessions on JetStream: each inbox is a subject of a stream, and each session or consumer group has a durable pull consumer.
 
-use std::{convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use anyhow::Result;
 use async_nats::jetstream::{
@@ -12,10 +12,11 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{sleep, timeout};
 use tonic::async_trait;
 
-use super::{ACK_WAIT, Connection, NAME, Session, acknowledgement};
+use super::{ACK_WAIT, Connection, Session, acknowledgement, stream_name};
 use crate::{
     serve::connect_failure,
-    sessions::{Inbox, Link, Messaging, Outbox, Outgoing},
+    sessions::{Inbox, Link, Messaging, Outbox, Outgoing, subscription},
+    shards,
 };
 
 /// The client gives a connection up after two unanswered pings.
@@ -35,34 +36,36 @@ const SENDER: &str = "Sender";
 
 pub struct Subscribers;
 
-fn consumer_name(session: &proto::Session) -> String {
-    format!("{}-{}", session.user, session.device)
+fn stream_of(inbox: &str) -> String {
+    stream_name(shards::of(inbox))
 }
 
 #[async_trait]
 impl Messaging for Subscribers {
     async fn set_up(&self, node: &DriverNode, sessions: &[proto::Session]) -> Result<()> {
         let jetstream = &Session::open(&node.address).await?.jetstream;
-        let config = |session: &proto::Session| pull::Config {
-            durable_name: Some(consumer_name(session)),
-            filter_subject: format!("{NAME}.{}", session.inbox),
-            ack_wait: ACK_WAIT,
-            ..pull::Config::default()
-        };
-        let configs: Vec<Result<_>> = sessions.iter().map(config).map(Ok).collect();
-        let create = |config| async move {
-            jetstream.create_consumer_on_stream(config, NAME).await?;
+        let create = |(name, inbox): (String, String)| async move {
+            let config = pull::Config {
+                durable_name: Some(name),
+                filter_subject: format!("{}.{inbox}", stream_of(&inbox)),
+                ack_wait: ACK_WAIT,
+                ..pull::Config::default()
+            };
+            jetstream.create_consumer_on_stream(config, stream_of(&inbox)).await?;
             Ok(())
         };
-        let configs = stream::iter(configs);
-        configs.try_for_each_concurrent(CONCURRENT_CREATIONS, create).await
+        let consumers: BTreeMap<_, _> = sessions.iter().map(|it| (subscription(it), it.inbox.clone())).collect();
+        let consumers = stream::iter(consumers).map(Ok);
+        consumers.try_for_each_concurrent(CONCURRENT_CREATIONS, create).await
     }
 
     async fn run(&self, address: &str, user: &proto::Session, link: Link) -> Result<Infallible, String> {
         let session = Session::connect(address, PING_INTERVAL).await;
         let session = session.map_err(|error| connect_failure(&error))?;
         let serve = async {
-            let consumer = session.jetstream.get_consumer_from_stream(consumer_name(user), NAME);
+            let consumer = session
+                .jetstream
+                .get_consumer_from_stream(subscription(user), stream_of(&user.inbox));
             let consumer = consumer.await.map_err(|_| "the consumer is unavailable")?;
             link.ready.report();
             tokio::select! {
@@ -104,7 +107,10 @@ async fn send(session: &Session, sender: &str, outbox: Outbox) {
         let Outgoing { to, item, body, answer } = outbox.next().await;
         let message = PublishMessage::build().message_id(format!("{to}/{item}"));
         let message = message.header(SENDER, sender).payload(body.into());
-        let sent = session.jetstream.send_publish(format!("{NAME}.{to}"), message).await;
+        let sent = session
+            .jetstream
+            .send_publish(format!("{}.{to}", stream_of(&to)), message)
+            .await;
         Some(((sent, answer), outbox))
     });
     let answered = published.for_each_concurrent(WINDOW, |(sent, mut answer)| async move {

@@ -17,6 +17,8 @@ use futures_util::StreamExt;
 use lapin::{
     BasicProperties, Channel, Confirmation, ConnectionProperties, Consumer,
     options::{BasicPublishOptions, QueueDeclareOptions},
+    runtime::default_runtime,
+    tcp::{AMQPUriTcpExt, RustlsConnector, TLSConfig},
     types::{AMQPValue, FieldTable},
     uri::{AMQPUri, AMQPUserInfo},
 };
@@ -67,7 +69,14 @@ async fn open_channel(address: &str) -> Result<(lapin::Connection, Channel)> {
         let (username, password) = (account.username.clone(), account.password.clone());
         uri.authority.userinfo = AMQPUserInfo { username, password };
     }
-    let connection = lapin::Connection::connect_uri(uri, ConnectionProperties::default()).await?;
+    let connect = async |uri: AMQPUri, runtime| {
+        let stream = uri.connect_with_config_async(TLSConfig::default(), &runtime).await?;
+        let Some(tls) = access::tls() else { return Ok(stream) };
+        let connector = RustlsConnector::from(Arc::clone(&tls.config));
+        Ok(stream.into_rustls(&connector, &tls.server_name.to_str()).await?)
+    };
+    let connection =
+        lapin::Connection::connector(uri, default_runtime()?, connect, ConnectionProperties::default()).await?;
     let channel = connection.create_channel().await?;
     Ok((connection, channel))
 }
@@ -199,7 +208,7 @@ impl RabbitMq {
 impl System for RabbitMq {
     type Connection = Publisher;
 
-    fn new(nodes: Vec<DriverNode>) -> Self {
+    fn new(nodes: Vec<DriverNode>, _: usize) -> Self {
         Self {
             node_count: nodes.len(),
             ..Self::default()
@@ -217,8 +226,10 @@ impl System for RabbitMq {
             reads: false,
             reports_status: true,
             sessions: true,
-            tls: false,
+            tls: true,
             credentials: true,
+            shards: false,
+            consumer_groups: true,
         }
     }
 

@@ -1,4 +1,4 @@
-//! Sessions over AMQP: each session has a quorum queue, which a direct exchange binds to its inbox.
+//! Sessions over AMQP: each session or consumer group has a quorum queue, which a direct exchange binds to its inbox.
 
 use std::convert::Infallible;
 
@@ -11,7 +11,7 @@ use tonic::async_trait;
 use super::{QUEUE, confirmed, declare_queue, open_channel};
 use crate::{
     serve::connect_failure,
-    sessions::{Inbox, Link, Messaging, Outbox, Outgoing},
+    sessions::{Inbox, Link, Messaging, Outbox, Outgoing, subscription},
 };
 
 /// Every broker has this exchange.
@@ -25,7 +25,7 @@ pub struct Subscribers {
 }
 
 fn queue(session: &Session) -> String {
-    format!("{QUEUE}.{}.{}", session.user, session.device)
+    format!("{QUEUE}.{}", subscription(session))
 }
 
 fn routing_key(inbox: &str) -> String {

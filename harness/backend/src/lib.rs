@@ -60,7 +60,7 @@ pub use node::{
     Image, NodeLimits, NodeSignal, NodeSpec, Ready, ReadyCheck, START_TIMEOUT, SignalEvidence, Started, StopPolicy,
     TearDownReport,
 };
-pub use orchestrator::{Orchestrator, PodSelector, Revision, RolloutStatus};
+pub use orchestrator::{Orchestrator, PodSelector, RemoteDriver, Revision, RolloutStatus};
 pub use registry::{ALL, CONTAINERS_MISSING, find};
 pub use sweep::{SweepReport, clean_up_run, sweep};
 pub use traffic::{Bypass, Count, Effect, Traffic};

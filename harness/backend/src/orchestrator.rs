@@ -1,5 +1,7 @@
 //! The interface of a backend whose nodes are pods, which an orchestrator schedules and replaces.
 
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
+
 use async_trait::async_trait;
 use firedrill_core::base::Nanos;
 use schemars::JsonSchema;
@@ -15,12 +17,28 @@ pub struct PodSelector {
     pub selector: String,
     /// The pods' port that receives the load.
     pub port: u16,
+    /// Further ports that a `driver` needs, by name, such as `{ monitor: 8222 }`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub ports: BTreeMap<String, u16>,
     /// Their namespace. Defaults to `--namespace`, or to that of the kubeconfig's context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// The container that faults act on. Required if the pods have several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub container: Option<String>,
+}
+
+/// A driver that runs on another host. It ends when `stream` is dropped.
+#[derive(Debug)]
+pub struct RemoteDriver {
+    /// Where it runs.
+    pub host: String,
+    /// Connected to its gRPC port.
+    pub stream: tokio::io::DuplexStream,
+    /// Where it reaches each node's `client` port.
+    pub addresses: BTreeMap<String, SocketAddr>,
+    /// Gets the reason and the end of its output, if it ends early.
+    pub log: PathBuf,
 }
 
 /// The pod template that a rolling update moves to.
@@ -99,6 +117,12 @@ pub trait Orchestrator: Send + Sync {
     /// # Errors
     /// Fails if a generator is missing or refuses its share.
     async fn start_load(&self, shares: Vec<serde_json::Value>) -> Result<(), BackendError>;
+
+    /// Starts the driver `command` in each of `count` generators.
+    ///
+    /// # Errors
+    /// Fails if a generator is missing, or the driver does not start there.
+    async fn start_drivers(&self, command: &[String], count: usize) -> Result<Vec<RemoteDriver>, BackendError>;
 
     /// Stops the load generators and records their last operations. A lost generator makes the run inconclusive.
     async fn stop_load(&self);

@@ -75,6 +75,7 @@ impl LiveSystem {
         };
         let (ca, account) = (self.tls_ca, self.username.zip(self.password_env));
         let access = Access {
+            shards: None,
             tls: self.tls_server_name.map(|server_name| TlsSpec { ca, server_name }),
             credentials: account.map(|(username, password_env)| Credentials { username, password_env }),
         };

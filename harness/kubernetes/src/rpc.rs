@@ -12,12 +12,14 @@ use async_trait::async_trait;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
-    Request, Response, Status,
+    Request, Response, Status, Streaming,
+    codegen::BoxStream,
     transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity, Server, ServerTlsConfig},
 };
+pub(crate) use wire::Payload;
 use wire::{
-    Payload,
     worker_client::WorkerClient,
     worker_server::{Worker, WorkerServer},
 };
@@ -44,21 +46,46 @@ pub(crate) trait Handler: Send + Sync + 'static {
     type Request: DeserializeOwned + Send;
 
     async fn handle(&self, request: Self::Request) -> Result<Value, Status>;
+
+    async fn tunnel(&self, _frames: Streaming<Payload>) -> Result<BoxStream<Payload>, Status> {
+        Err(Status::unimplemented("only a generator runs drivers"))
+    }
+}
+
+impl Payload {
+    pub(crate) fn of(value: &impl Serialize) -> Self {
+        Self {
+            json: serde_json::to_vec(value).expect("all keys are strings"),
+            version: VERSION.to_owned(),
+            data: Vec::new(),
+        }
+    }
+
+    pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, Status> {
+        if self.version != VERSION {
+            let text = format!(
+                "it runs firedrill {VERSION} and the controller {}; upgrade the Helm release",
+                self.version
+            );
+            return Err(Status::failed_precondition(text));
+        }
+        serde_json::from_slice(&self.json).map_err(|error| Status::invalid_argument(error.to_string()))
+    }
 }
 
 struct Service<H>(H);
 
 #[async_trait]
 impl<H: Handler> Worker for Service<H> {
+    type TunnelStream = BoxStream<Payload>;
+
     async fn call(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
-        let Payload { json, version } = request.into_inner();
-        if version != VERSION {
-            let text = format!("it runs firedrill {VERSION} and the controller {version}; upgrade the Helm release");
-            return Err(Status::failed_precondition(text));
-        }
-        let request = serde_json::from_slice(&json).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let json = self.0.handle(request).await?.to_string().into_bytes();
-        Ok(Response::new(Payload { json, version }))
+        let response = self.0.handle(request.get_ref().parse()?).await?;
+        Ok(Response::new(Payload::of(&response)))
+    }
+
+    async fn tunnel(&self, request: Request<Streaming<Payload>>) -> Result<Response<Self::TunnelStream>, Status> {
+        self.0.tunnel(request.into_inner()).await.map(Response::new)
     }
 }
 
@@ -105,12 +132,13 @@ impl Peer {
         request: &impl Serialize,
         timeout: Duration,
     ) -> Result<T, Status> {
-        let payload = Payload {
-            json: serde_json::json!(request).to_string().into_bytes(),
-            version: VERSION.to_owned(),
-        };
+        let payload = Payload::of(request);
         let response = tokio::time::timeout(timeout, Box::pin(self.0.clone().call(payload))).await;
         let response = response.map_err(|_| Status::unavailable(format!("no answer within {timeout:?}")))??;
-        serde_json::from_slice(&response.into_inner().json).map_err(|error| Status::internal(error.to_string()))
+        response.get_ref().parse()
+    }
+
+    pub(crate) async fn tunnel(mut self, frames: ReceiverStream<Payload>) -> Result<Streaming<Payload>, Status> {
+        Ok(self.0.tunnel(frames).await?.into_inner())
     }
 }

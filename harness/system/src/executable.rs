@@ -12,7 +12,7 @@ pub(crate) fn find(program: &str) -> Option<PathBuf> {
     find_in(program, &env::var_os("PATH").unwrap_or_default())
 }
 
-/// Finds `program` like a node's, and otherwise beside this executable, where `cargo install` puts both.
+/// Finds `program` by its path or in PATH, and otherwise beside this executable, where `cargo install` puts both.
 #[must_use]
 pub fn find_program(program: &str) -> Option<PathBuf> {
     find(program).or_else(|| {

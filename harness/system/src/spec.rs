@@ -192,6 +192,8 @@ pub struct DriverSpec {
     pub network: DriverNetwork,
     /// The account that it logs in with.
     pub credentials: Option<Credentials>,
+    /// The number of shards, if the system is sharded.
+    pub shards: Option<u32>,
 }
 
 /// The network that a driver is on.

@@ -20,6 +20,9 @@ pub struct LoadSpec {
     /// The number of topics that the users of a `send` load share; 0 for direct messages.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub topics: u32,
+    /// Whether the devices of each user of a `send` load compete for its messages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub consumer_groups: bool,
     /// Payload size in bytes. Raised to the minimum that holds the item ID and checksum.
     pub size_bytes: u32,
     /// When operations are sent.

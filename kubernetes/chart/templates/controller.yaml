@@ -24,6 +24,9 @@ spec:
             {{- range .Values.allowImages }}
             - --allow-image={{ . }}
             {{- end }}
+            {{- range .Values.allowDrivers }}
+            - --allow-program={{ . }}
+            {{- end }}
           workingDir: /var/lib/firedrill
           env:
             - { name: FIREDRILL_STATE_DIR, value: /var/lib/firedrill/state }

@@ -61,6 +61,7 @@ impl Pace {
             users: 2,
             devices: 1,
             topics: 0,
+            consumer_groups: false,
             size_bytes: SIZE,
             schedule: ScheduleSpec::Constant { per_s: 1.0 },
             retry: RetrySpec {

@@ -120,9 +120,10 @@ fn check_times(attempt: &Operation, previous: Option<(u32, Nanos)>, tally: &mut 
 
 /// Checks that a device opens a stream only after losing the previous one.
 fn one_stream_at_a_time(system: &SystemView, tally: &mut CheckAccumulator) {
-    let mut open: LookupMap<(u64, u32), u32> = LookupMap::default();
+    let mut open: LookupMap<(u64, u32, u64), u32> = LookupMap::default();
     for event in &system.sessions {
-        let device = (event.user, event.device);
+        // The sessions of a consumer group share a device.
+        let device = (event.user, event.device, event.session);
         match event.change {
             SessionChange::Connected { connection, .. } => {
                 if let Some(before) = open.insert(device, connection) {

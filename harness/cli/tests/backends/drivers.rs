@@ -105,6 +105,21 @@ pub(super) fn leader_kills_wait_for_replicas_and_measure_failover_without_terms(
     assert!(delays.count() > 10);
 }
 
+/// The second shard, which holds none of the load's keys, never serves again after a node was down.
+pub(super) fn each_shard_is_a_target_and_has_a_probe() {
+    let sharded = |traits, shard| {
+        let steps = json!([{ "at": "0s", "kill": { "leader_of": { "shard": shard } }, "heal_after": "300ms" }]);
+        let mut scenario =
+            scenario(traits, steps).with(json!({ "system": { "shards": 2 }, "settle": { "timeout": "3s" } }));
+        scenario.0["load"][0]["probe"] = "20/s".into();
+        scenario
+    };
+    let run = sharded("sharded", 1).expect(7, &["on shard:1 succeeded"]);
+    assert_eq!(run.json["faults"][0]["targets"], json!(["n2"]));
+    sharded("sharded", 2).expect(3, &["no shard 2"]);
+    sharded("correct", 1).expect(5, &["does not support `shards`"]);
+}
+
 fn restart_replica(traits: &str) -> Scenario {
     let steps = json!([{ "at": "0s", "kill": { "node": "n2" }, "heal_after": "500ms" }]);
     scenario(traits, steps).with(json!({ "settle": { "timeout": "4s" } }))

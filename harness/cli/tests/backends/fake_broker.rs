@@ -78,12 +78,14 @@ struct Broker {
 struct State {
     nodes: Vec<DriverNode>,
     password: String,
+    shards: BTreeMap<String, u32>,
     puts: u64,
     stored: Vec<ConsumedMessage>,
     held_back: Option<ConsumedMessage>,
     consumer: Option<mpsc::UnboundedSender<ConsumedMessage>>,
     consumed: u64,
-    leader: Option<String>,
+    /// By shard.
+    leaders: BTreeMap<u32, String>,
     /// When each node last failed a status query.
     last_down: BTreeMap<String, Nanos>,
 }
@@ -163,6 +165,10 @@ impl Broker {
         state.puts += 1;
         let number = state.puts;
         let strikes = |defect| number == VICTIM && self.has(defect);
+        if state.shards.get(&request.log) == Some(&1) && !state.last_down.is_empty() {
+            response.set_outcome(Outcome::Failed);
+            return Some(response);
+        }
         if strikes("leaks") {
             response.set_outcome(Outcome::Failed);
             response.error = format!("denied for {}", state.password);
@@ -223,9 +229,13 @@ impl Driver for Broker {
     async fn configure(&self, request: Request<ConfigureRequest>) -> Reply<DriverFeatures> {
         let (request, mut state) = (request.into_inner(), lock(&self.state));
         (state.nodes, state.password) = (request.nodes, request.credentials.unwrap_or_default().password);
+        state.leaders = (0..request.shards)
+            .map(|shard| (shard, format!("n{}", shard + 1)))
+            .collect();
         Ok(Response::new(DriverFeatures {
             credentials: self.has("leaks"),
             routes: self.has("routes"),
+            shards: self.has("sharded"),
             consumes: true,
             reads: !self.has("queue"),
             reports_status: true,
@@ -233,7 +243,8 @@ impl Driver for Broker {
         }))
     }
 
-    async fn set_up(&self, _: Request<SetUpRequest>) -> Reply<SetUpResponse> {
+    async fn set_up(&self, request: Request<SetUpRequest>) -> Reply<SetUpResponse> {
+        lock(&self.state).shards.extend(request.into_inner().shards);
         self.require_first_node().await?;
         if self.has("by-name") {
             let address = self.address("n1", &lock(&self.state).nodes[0].address);
@@ -281,12 +292,12 @@ impl Driver for Broker {
 
     /// Reports no terms. The first node to be asked while there is no leader becomes it.
     async fn get_replica_status(&self, request: Request<GetReplicaStatusRequest>) -> Reply<ReplicaStatus> {
-        let name = request.into_inner().node;
+        let GetReplicaStatusRequest { node: name, shard } = request.into_inner();
         let node = lock(&self.state).nodes.iter().find(|it| it.name == name).cloned();
         let is_up = touch(&node.unwrap().direct["client"], b"").await.is_ok();
         let (mut state, now) = (lock(&self.state), self.clock.now());
         if !is_up {
-            state.leader.take_if(|leader| *leader == name);
+            state.leaders.retain(|_, leader| *leader != name);
             state.last_down.insert(name, now);
             return Err(Status::unavailable("down"));
         }
@@ -299,7 +310,7 @@ impl Driver for Broker {
             }));
         }
         let has_synced = |down: &Nanos| now.since(*down) >= SYNC_TIME && !self.has("diverges");
-        let leads = *state.leader.get_or_insert_with(|| name.clone()) == name;
+        let leads = *state.leaders.entry(shard).or_insert_with(|| name.clone()) == name;
         let in_sync = state.last_down.get(&name).is_none_or(has_synced);
         Ok(Response::new(ReplicaStatus {
             role: if leads { Role::Leader } else { Role::Follower }.into(),

@@ -179,6 +179,7 @@ fn tests() -> Vec<Test> {
         leader_kills_wait_for_replicas_and_measure_failover_without_terms,
         replica_that_never_catches_up_is_a_violation,
         lost_replica_is_inconclusive,
+        each_shard_is_a_target_and_has_a_probe,
         node_needs_a_replica_if_the_leader_may_miss_one,
         stall_below_the_configured_limit_is_tolerated,
         driver_that_bypasses_a_cut_is_inconclusive,

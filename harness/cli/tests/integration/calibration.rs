@@ -167,6 +167,7 @@ fn scripted_run(number: u64) -> (ScriptedRun, Vec<Duration>) {
             users: USERS,
             devices: 1,
             topics: 0,
+            consumer_groups: false,
             size_bytes: 32,
             schedule,
             // Retries would mask a partial error rate and leave no outage to detect.

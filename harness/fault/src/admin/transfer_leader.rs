@@ -62,7 +62,7 @@ impl FaultKind for TransferLeader {
             ),
             (Some(shard), None) => check_shard(shard, topology),
             (None, None) => SpecError::invalid("no shard is given; add `shard: 0`"),
-            (Some(_), Some(_)) => SpecError::invalid("a system of kind command has no shards; remove `shard`"),
+            (Some(_), Some(_)) => SpecError::invalid("`operations.switchover` takes no shard; remove `shard`"),
             (None, Some(_)) => self.common().check_procedure(SWITCHOVER_PHASES),
         }
     }

@@ -319,6 +319,7 @@ fn with_caller_load(mut plan: Plan, class: Class, rate: u32) -> Result<Plan, Run
         users: 1,
         devices: 1,
         topics: 0,
+        consumer_groups: false,
         size_bytes: 0,
         schedule: ScheduleSpec::Constant { per_s: rate.into() },
         retry: RetrySpec {

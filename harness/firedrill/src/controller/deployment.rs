@@ -315,7 +315,7 @@ impl Deployment {
                 |it: &&GroupStatus| it.applied.saturating_add(LAG_MAX) >= commit && it.in_sync != Some(false);
             // A node without a replica is a sentinel, or has yet to get one. Only the leader can tell that none is missing.
             let is_complete = self.is_external() && replicas.iter().any(|it| it.leader && it.in_sync == Some(true));
-            let is_excused = |node: &&String| is_complete && self.statuses.is_without_replica(node);
+            let is_excused = |node: &&String| is_complete && self.statuses.is_without_replica(node, group);
             let without_replica = holders.iter().filter(is_excused).count();
             replicas.len() + without_replica >= holders.len() && replicas.iter().all(caught_up)
         })

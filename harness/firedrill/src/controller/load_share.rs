@@ -32,7 +32,8 @@ pub(super) fn split(plan: &Plan, index: u16) -> (Vec<LoadSpec>, Vec<LoadShare>) 
         .collect();
     let (count, client, is_attached) = match &system.kind {
         SystemKind::Command(it) => (
-            it.generators.unwrap_or(0),
+            // A driver's generators hold its sessions, and the controller keeps the schedule.
+            it.generators.filter(|_| it.driver.is_none()).unwrap_or(0),
             it.client.as_str(),
             it.pods.is_some() || !it.attach.is_empty() || !it.use_existing.is_empty(),
         ),

@@ -23,8 +23,8 @@ const RECORD_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Clone, Debug, Default)]
 pub(super) struct StatusCache {
     last: Arc<Mutex<BTreeMap<String, NodeStatus>>>,
-    /// The nodes that have ever reported a replica.
-    holders: Arc<Mutex<BTreeSet<String>>>,
+    /// Each node and group of which it has ever reported a replica.
+    holders: Arc<Mutex<BTreeSet<(String, String)>>>,
 }
 
 impl StatusCache {
@@ -33,16 +33,15 @@ impl StatusCache {
         lock(&self.last).clone()
     }
 
-    /// Returns whether `node` responds but has never held a replica, like a sentinel.
-    pub(super) fn is_without_replica(&self, node: &str) -> bool {
+    /// Returns whether `node` responds but has never held a replica of `group`, like a sentinel.
+    pub(super) fn is_without_replica(&self, node: &str, group: &str) -> bool {
         let responds = lock(&self.last).contains_key(node);
-        responds && !lock(&self.holders).contains(node)
+        responds && !lock(&self.holders).contains(&(node.to_owned(), group.to_owned()))
     }
 
     fn set(&self, node: &str, status: Option<NodeStatus>) {
-        if status.as_ref().is_some_and(|status| !status.groups.is_empty()) {
-            lock(&self.holders).insert(node.to_owned());
-        }
+        let groups = status.iter().flat_map(|status| &status.groups);
+        lock(&self.holders).extend(groups.map(|it| (node.to_owned(), it.group.clone())));
         let mut last = lock(&self.last);
         match status {
             Some(status) => last.insert(node.to_owned(), status),

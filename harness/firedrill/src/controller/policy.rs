@@ -284,6 +284,7 @@ mod tests {
         assert_eq!(option(true, &|it| it.use_existing.push("db".to_owned())), "--allow-any");
         let account = r#"{ "username": "app", "password_env": "APP_PASSWORD" }"#;
         let driver = firedrill_system::DriverSpec {
+            shards: None,
             command: Vec::new(),
             guarantee: firedrill_core::plan::Guarantee::STRICTEST,
             network: firedrill_system::DriverNetwork::Host,

@@ -262,6 +262,7 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
         users,
         devices,
         topics: load.send.as_ref().and_then(|send| send.topics).unwrap_or(0),
+        consumer_groups: load.send.as_ref().is_some_and(|send| send.consumer_groups),
         size_bytes: u32::try_from(size).unwrap_or(u32::MAX),
         schedule: schedule(&load.rate),
         retry: load.retry.as_ref().map_or_else(RetrySpec::default, |retry| RetrySpec {

@@ -126,6 +126,7 @@ fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec 
             guarantee: GuaranteeEntry::resolve(own.guarantee.as_deref()),
             network: own.driver_network.unwrap_or_default(),
             credentials: own.credentials.clone(),
+            shards: own.shards,
         }),
         isolation: own.isolation,
         egress: own.egress.clone().unwrap_or_default(),

@@ -136,6 +136,9 @@ fn load_text(load: &firedrill_workload::LoadSpec) -> String {
                 ", {} accounts x {} devices = {sessions} sessions",
                 load.users, load.devices
             );
+            if load.consumer_groups {
+                text += ", in a consumer group per account";
+            }
         }
         "put" => text += &format!(", {} keys", load.users),
         _ => match LoadKind::of(load.class) {

@@ -38,7 +38,7 @@ pub struct CommandEntry {
     /// become the `nodes` in the order of their names. `spares` stand for the pods that `scale` adds.
     pub pods: Option<firedrill_backend::PodSelector>,
     /// command: the number of generator pods, from 1 to 64, that share the load's rate equally with the controller, for
-    /// `--backend kubernetes`. Defaults to none.
+    /// `--backend kubernetes`. With a `driver`, they hold all the sessions instead. Defaults to none.
     pub generators: Option<u16>,
     /// command: a Compose file to start instead of `command`, relative to the scenario file. It runs under its own
     /// project name and is removed after the run. `attach` lists the services that receive load, and their ports.
@@ -91,9 +91,17 @@ pub struct CommandEntry {
     pub driver_network: Option<DriverNetwork>,
     /// command: with `driver`, the account that it logs in with.
     pub credentials: Option<Credentials>,
+    /// command: with `driver`, the number of replica groups, from 1 to 16, over which keys and inboxes are spread. Each
+    /// gets a probe, and can be named in `leader_of`. Defaults to one without a number.
+    pub shards: Option<u32>,
     /// command: with `driver`, what acknowledged writes are checked against: `exactly_once`, `at_least_once`,
     /// `at_most_once` or `best_effort`, and optionally `ordered` or `sender_ordered`. Defaults to `[exactly_once, ordered]`.
     pub guarantee: Option<Vec<GuaranteeEntry>>,
+}
+
+impl CommandEntry {
+    /// Each node is asked for the status of each shard.
+    pub(super) const SHARDS_MAX: u32 = 16;
 }
 
 /// The readiness probe for a node of a command system.

@@ -156,6 +156,10 @@ pub struct SendEntry {
     /// direct messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub topics: Option<u32>,
+    /// With a driver: makes each user a consumer group. Its `devices` then compete, and a message must reach one of them.
+    /// Defaults to false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub consumer_groups: bool,
     /// Message size. Defaults to 256B.
     #[serde(default = "message_size")]
     pub size: Size,

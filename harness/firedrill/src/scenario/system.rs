@@ -16,7 +16,7 @@ use firedrill_core::{
     base::{HumanDuration, SettingsError, deserialize_text, parse_settings},
     history::Class,
     registry::{inventory, merge},
-    target::{ExternalNodes, Topology, TopologyNode},
+    target::{ExternalNodes, Topology, TopologyNode, group_of},
 };
 use firedrill_system::{AdminSpec, System, SystemError, SystemSpec};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -146,6 +146,13 @@ impl SystemEntry {
             Some(settings) => settings.topology(self),
             None if self.kind == SystemKind::Command => Topology {
                 releases: self.admin_spec().release_names(),
+                groups: (0..self
+                    .command()
+                    .and_then(|it| it.shards)
+                    .unwrap_or(0)
+                    .min(CommandEntry::SHARDS_MAX))
+                    .map(|shard| (group_of(shard), self.all_nodes().names().into_iter().collect()))
+                    .collect(),
                 external: Some(ExternalNodes {
                     spares: self.spare_names().into_iter().collect(),
                     ..ExternalNodes::default()
@@ -445,8 +452,15 @@ impl JsonSchema for KindKeys {
     }
 
     fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        let kinds = SystemKind::all().iter();
-        let properties: Map<String, Value> = kinds.flat_map(|it| it.properties(generator)).collect();
+        let mut properties = Map::new();
+        for (key, mut schema) in SystemKind::all().iter().flat_map(|it| it.properties(generator)) {
+            // Kinds can share a key.
+            let [earlier, own] = [properties.get(&key), Some(&schema)].map(|it| it?["description"].as_str());
+            if let Some((earlier, own)) = earlier.zip(own) {
+                schema["description"] = format!("{earlier} {own}").into();
+            }
+            properties.insert(key, schema);
+        }
         json_schema!({ "type": "object", "properties": properties })
     }
 }

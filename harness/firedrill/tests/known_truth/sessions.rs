@@ -58,6 +58,12 @@ enum Bug {
     Reorders,
     /// A crashed node returns, but exchanges nothing with the others.
     ReturnsApart,
+    /// Every member of a consumer group gets each message.
+    IgnoresGroups,
+    /// The messages for one member of each consumer group vanish.
+    DropsOneMember,
+    /// Some messages arrive only well after the last one was sent.
+    Trickles,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -67,6 +73,7 @@ struct Settings {
     /// Whether the bug shows before the first step.
     from_start: bool,
     allows_loss: bool,
+    order: String,
 }
 
 type Key = (String, u32);
@@ -74,6 +81,7 @@ type Message = (String, Vec<u8>);
 
 #[derive(Default)]
 struct Mailbox {
+    is_member: bool,
     inbox: String,
     /// The connection and its node.
     link: Option<(u64, usize)>,
@@ -87,6 +95,9 @@ struct State {
     mailboxes: BTreeMap<Key, Mailbox>,
     down: BTreeSet<usize>,
     has_crashed: bool,
+    /// Chooses among the three members of a consumer group.
+    rng: Option<ChaCha8Rng>,
+    last_sent_ms: f64,
     /// Deliveries of the load that were dropped.
     dropped: u64,
     /// The user and time of each login, in milliseconds.
@@ -122,6 +133,17 @@ impl Broker {
             if let Err(objection) = self.sink.wait()(connection, ConnectionEvent::Message { body: &body, sender }) {
                 self.objection.get_or_init(|| objection);
             }
+        }
+    }
+
+    /// Releases the held messages once none has been sent for 1.8 s.
+    async fn trickle(self: Arc<Self>) {
+        while !self.has(Bug::Trickles) || self.clock.now().as_millis_f64() < lock(&self.state).last_sent_ms + 1800.0 {
+            self.clock.sleep(LOGIN).await;
+        }
+        for mailbox in lock(&self.state).mailboxes.values_mut() {
+            mailbox.queue.append(&mut mailbox.held);
+            self.flush(mailbox);
         }
     }
 
@@ -170,6 +192,7 @@ impl SessionClient for Broker {
             .or_default();
         assert_eq!(mailbox.link.replace((connection, node)), None);
         mailbox.inbox.clone_from(&session.inbox);
+        mailbox.is_member = session.group.is_some();
         mailbox.queue.append(&mut mailbox.held);
         self.flush(mailbox);
         Ok(())
@@ -187,19 +210,32 @@ impl SessionClient for Broker {
         let is_load = payload::decode(&put.body).is_some_and(|id| id < 1 << 63);
         let is_sampled = is_load && put.item.is_multiple_of(10);
         let is_apart = state.has_crashed && self.has(Bug::ReturnsApart);
-        for ((user, _), mailbox) in &mut state.mailboxes {
+        if is_load {
+            state.last_sent_ms = self.clock.now().as_millis_f64();
+        }
+        let member = state
+            .rng
+            .get_or_insert_with(|| ChaCha8Rng::seed_from_u64(0))
+            .random_range(1..=3);
+        for ((user, device), mailbox) in &mut state.mailboxes {
+            if mailbox.is_member && *device != member && !self.has(Bug::IgnoresGroups) {
+                continue;
+            }
             if mailbox.inbox != put.log && !(self.has(Bug::Leaks) && is_sampled && user == VICTIM) {
                 continue;
             }
             let is_dropped = match mailbox.link {
                 _ if self.has(Bug::StarvesOne) && user == VICTIM => true,
+                _ if self.has(Bug::DropsOneMember) && *device == 3 => true,
                 Some((_, to)) => to != from && (self.has(Bug::DropsAcrossNodes) || (is_apart && to.min(from) == 0)),
                 None => self.has(Bug::ForgetsOffline),
             };
             let message = (sender.clone(), put.body.to_vec());
             if is_dropped {
                 state.dropped += u64::from(is_load);
-            } else if is_sampled && (self.has(Bug::HoldsUntilLogin) || self.has(Bug::Reorders)) {
+            } else if is_sampled
+                && (self.has(Bug::HoldsUntilLogin) || self.has(Bug::Trickles) || self.has(Bug::Reorders))
+            {
                 mailbox.held.push(message);
             } else {
                 let copies = 1 + usize::from(is_sampled && self.has(Bug::Duplicates));
@@ -249,7 +285,7 @@ impl SystemSettings for Settings {
 
     fn plan(&self, _: &str, _: &SystemEntry, _: &Systems<'_>) -> serde_json::Result<Value> {
         let mut plan = serde_json::to_value(self)?;
-        let guarantee = json!({ "allows_loss": self.allows_loss, "allows_duplicates": false, "order": "total" });
+        let guarantee = json!({ "allows_loss": self.allows_loss, "allows_duplicates": false, "order": self.order });
         plan["driver"] = json!({ "guarantee": guarantee });
         Ok(plan)
     }
@@ -312,6 +348,9 @@ impl System for InMemory {
             login: tokio::sync::Mutex::default(),
             state: Mutex::default(),
         });
+        if self.0.bug == Bug::Trickles {
+            tokio::spawn(Arc::clone(&broker).trickle());
+        }
         lock(&BROKERS).insert(self.0.name.clone(), Arc::clone(&broker));
         let service = messaging::Broker::new(ItemConfig {
             system: self.name().to_owned(),
@@ -417,9 +456,14 @@ impl Case {
             self.lost_max.unwrap_or(0),
             if send.contains("topics") { 15 } else { 80 },
         );
+        let order = if send == GROUPS || *bug == Bug::Trickles {
+            "any"
+        } else {
+            "total"
+        };
         let yaml = format!(
             "version: 2\nname: sessions\ndescription: Sessions.\nseed: {seed}\n\
-             system: {{ kind: known_sessions, nodes: 3, name: '{name}', bug: {bug:?}, from_start: {from_start}, allows_loss: {allows_loss} }}\n\
+             system: {{ kind: known_sessions, nodes: 3, name: '{name}', bug: {bug:?}, from_start: {from_start}, allows_loss: {allows_loss}, order: {order} }}\n\
              load: [{{ send: {{ {send} }}, rate: {rate}/s, probe: 5/s }}]\n\
              steady_state: {{ for: 2s, timeout: 6s, require: ['send.success >= 99%', 'deliver.success >= 99%'] }}\n\
              steps: [{{ at: 7s, {step} }}]\nsettle: {{ stable_for: 2s, timeout: 15s }}\ndrain_timeout: {drain_timeout_s}s\n\
@@ -442,6 +486,7 @@ impl Case {
 const PROBES: usize = 3;
 const DIRECT: &str = "users: 50";
 const TOPIC: &str = "users: 50, topics: 1";
+const GROUPS: &str = "users: 8, devices: 3, topics: 2, consumer_groups: true";
 const CRASH: &str = "crash: 0, heal_after: 2s";
 const DISCONNECT: &str = "disconnect: { share: 0.5 }, heal_after: 2s";
 const PAUSE: &str = "pause_clients: { share: 0.5 }, heal_after: 2s";
@@ -457,7 +502,12 @@ fn lost(outcome: &RunOutcome) -> Measurement {
 
 #[tokio::test]
 async fn correct_broker_passes_every_client_fault() {
-    for send in [DIRECT, "users: 20, devices: 3", "users: 12, devices: 2, topics: 3"] {
+    for send in [
+        DIRECT,
+        GROUPS,
+        "users: 20, devices: 3",
+        "users: 12, devices: 2, topics: 3",
+    ] {
         for step in [CRASH, DISCONNECT, PAUSE, RESTART] {
             let (outcome, broker) = Case::new(Bug::None, send, step).run(1).await;
             assert_eq!(broker.objection.get(), None);
@@ -532,6 +582,15 @@ async fn each_bug_fails_by_name() {
             "misattributed",
             "in inbox:u7 instead of",
         ),
+        (Bug::IgnoresGroups, GROUPS, PAUSE, false, "duplicate-delivered", "again"),
+        (
+            Bug::DropsOneMember,
+            GROUPS,
+            PAUSE,
+            false,
+            "lost-acked",
+            "logged in again",
+        ),
         (Bug::Reorders, DIRECT, PAUSE, false, "sender-reorder", "sent first"),
         (Bug::ReturnsApart, DIRECT, CRASH, true, "node-recovery", "n1 served"),
     ] {
@@ -576,6 +635,38 @@ async fn allowed_loss_passes_with_a_short_drain() {
     let (outcome, _) = case.run(1).await;
     assert_eq!(exit(&outcome), Exit::Pass, "{:?}", outcome.reasons);
     assert!(lost(&outcome).value() > Some(0.0));
+}
+
+#[tokio::test]
+async fn message_that_arrives_after_the_drain_timeout_does_not_pass() {
+    for (drain_timeout_s, passes) in [(1, false), (3, true)] {
+        let case = Case {
+            lost_max: Some(0),
+            drain_timeout_s,
+            ..Case::new(Bug::Trickles, DIRECT, PAUSE)
+        };
+        let (outcome, _) = case.run(1).await;
+        assert_eq!(
+            exit(&outcome) == Exit::Pass,
+            passes,
+            "{drain_timeout_s} s: {:?}",
+            outcome.reasons
+        );
+    }
+}
+
+#[tokio::test]
+async fn loss_counts_once_per_consumer_group() {
+    for seed in 0..3 {
+        let case = Case {
+            from_start: true,
+            lost_max: Some(1000),
+            ..Case::new(Bug::ForgetsOffline, GROUPS, DISCONNECT)
+        };
+        let (outcome, broker) = case.run(seed).await;
+        let truth = Some(lock(&broker.state).dropped as f64).filter(|it| *it > 0.0);
+        assert_eq!((lost(&outcome).low(), lost(&outcome).high()), (truth, truth));
+    }
 }
 
 #[tokio::test]

@@ -88,6 +88,9 @@ struct Shared {
     clients: LinkNet,
     /// The node's port behind each client link.
     client_ports: Mutex<BTreeMap<LinkId, u16>>,
+    /// Like `clients` and `client_ports`, for the other ports of attached pods. No fault acts on them.
+    exposed: LinkNet,
+    exposed_ports: Mutex<BTreeMap<LinkId, u16>>,
     peer_links: tokio::sync::Mutex<PeerLinks>,
     /// The name of the attached StatefulSet.
     stateful_set: OnceLock<String>,
@@ -120,6 +123,7 @@ impl KubernetesBackend {
             entry: Mutex::new(Some(entry.map_err(Error::of("write the undo journal"))?)),
             agents: Agents::new(api.clone(), installation.namespace.clone(), Arc::clone(&events), clock),
             clients: LinkNet::start(clock, config.streams).await?,
+            exposed: LinkNet::start(clock, config.streams).await?,
             tasks: Mutex::new(Some(JoinSet::new())),
             logs: config.logs,
             journal: config.journal,
@@ -133,6 +137,7 @@ impl KubernetesBackend {
             assignment: Mutex::default(),
             nodes: Mutex::default(),
             client_ports: Mutex::default(),
+            exposed_ports: Mutex::default(),
             peer_links: tokio::sync::Mutex::default(),
             stateful_set: OnceLock::new(),
             generation: AtomicU64::new(0),
@@ -236,6 +241,7 @@ impl Backend for KubernetesBackend {
         lock(&shared.tasks).take();
         left.extend(shared.agents.release().await);
         shared.clients.close().await;
+        shared.exposed.close().await;
         match cleanup::remove_run(&shared.api, &shared.key, shared.clock).await {
             // If this record is lost, a sweep repeats the cleanup, which is harmless.
             Ok(()) => drop(lock(&shared.entry).take().map(|entry| shared.journal.done(entry))),
@@ -259,7 +265,12 @@ impl Backend for KubernetesBackend {
 #[async_trait]
 impl Network for KubernetesBackend {
     async fn expose(&self, node: &str, address: SocketAddr) -> Result<SocketAddr, BackendError> {
-        self.service_address(node, address)
+        if !self.0.scope()?.is_attached {
+            return self.service_address(node, address);
+        }
+        let link = LinkId::clients(&address.port().to_string(), node);
+        lock(&self.0.exposed_ports).insert(link.clone(), address.port());
+        self.0.exposed.open(link, Ipv4Addr::LOCALHOST.into(), address).await
     }
 
     /// Returns wildcard addresses for a deployed node, and an attached pod's current address with port 0.

@@ -38,9 +38,14 @@ impl Shared {
     }
 
     pub(super) fn retarget_links(&self) {
-        for (link, port) in lock(&self.client_ports).iter() {
-            // This fails only once the links are closed.
-            let _ = self.clients.set_upstream(link, self.address(&link.to, *port));
+        for (links, ports) in [
+            (&self.clients, &self.client_ports),
+            (&self.exposed, &self.exposed_ports),
+        ] {
+            for (link, port) in lock(ports).iter() {
+                // This fails only once the links are closed.
+                let _ = links.set_upstream(link, self.address(&link.to, *port));
+            }
         }
     }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use firedrill_backend::{BackendError, Orchestrator, PodSelector, Revision, RolloutStatus};
+use firedrill_backend::{BackendError, Orchestrator, PodSelector, RemoteDriver, Revision, RolloutStatus};
 use firedrill_core::{
     base::{Nanos, lock},
     history::HarnessKind,
@@ -17,7 +17,7 @@ use super::{KubernetesBackend, Scope, Shared, node::State};
 use crate::{
     api::{self, Error, NODES},
     cleanup,
-    generator::client::RemoteLoad,
+    generator::{client::RemoteLoad, tunnel},
     pod::Pod,
     preflight,
 };
@@ -215,6 +215,18 @@ impl Orchestrator for KubernetesBackend {
                 .spawn(async move { load.record(|| shared.client_addresses(), stop, &shared.events).await });
         }
         Ok(())
+    }
+
+    async fn start_drivers(&self, command: &[String], count: usize) -> Result<Vec<RemoteDriver>, BackendError> {
+        let mut drivers = Vec::new();
+        for pod in &preflight::generators(&self.0.api, &self.0.installation, count).await?[..count] {
+            let (shared, log) = (Arc::clone(&self.0), self.0.logs.join(format!("{}.log", pod.name())));
+            let nodes = move || shared.client_addresses();
+            let (driver, carry) = tunnel::open(pod, command, nodes, log, self.0.clock).await?;
+            self.0.spawn(carry);
+            drivers.push(driver);
+        }
+        Ok(drivers)
     }
 
     async fn stop_load(&self) {

@@ -10,13 +10,11 @@ use firedrill_core::{
 use tokio::sync::watch;
 
 use super::{
-    Addresses, Batch, POLL_TIMEOUT, Request,
+    Addresses, Batch, POLL_INTERVAL, POLL_TIMEOUT, Request,
     clock::{Reading, RemoteClock},
 };
 use crate::{api::Error, events::Events, pod::Pod, rpc::Peer};
 
-/// Also the longest time for which a generator dials a node's previous pod.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum wait for the operations in flight after a stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -1,10 +1,11 @@
 //! Generator pods, which send a share of the load with their own schedule and clock.
 //!
 //! The controller polls each one for its events (`client`), and places them on the run's clock (`clock`). A generator
-//! that is no longer polled stops sending.
+//! that is no longer polled stops sending. For a system with a driver, they hold its sessions instead (`tunnel`).
 
 pub(crate) mod client;
 mod clock;
+pub(crate) mod tunnel;
 
 use std::{
     collections::BTreeMap,
@@ -31,10 +32,12 @@ use tokio::{
     sync::{Mutex, watch},
     task::JoinHandle,
 };
-use tonic::Status;
+use tonic::{Status, Streaming, codegen::BoxStream};
 
 use crate::{api::Error, rpc};
 
+/// Also the longest time for which a generator dials a node's previous pod.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A load ends after this long without a poll.
 const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -72,8 +75,7 @@ struct Generator(Arc<Mutex<BTreeMap<String, Load>>>);
 
 struct Load {
     clock: RunClock,
-    /// Follows each node to its next pod.
-    links: LinkNet,
+    relays: Relays,
     recorder: Recorder,
     events: Subscription,
     /// Every poll sends whether to stop.
@@ -85,11 +87,11 @@ struct Load {
 impl Load {
     async fn start(share: LoadShare, nodes: Addresses) -> Result<Self, BoxError> {
         let (clock, streams, dir) = (RunClock::start(), RngStreams::new(share.seed), tempfile::tempdir()?);
-        let links = LinkNet::start(clock, streams).await?;
+        let relays = Relays::open(&nodes, clock, streams).await?;
         let mut client_nodes = Vec::new();
         for (name, upstream) in nodes {
             client_nodes.push(ClientNode {
-                address: links.open(link(&name), Ipv4Addr::LOCALHOST.into(), upstream).await?,
+                address: relays.addresses[&name],
                 peer_address: Some(upstream),
                 tls: None,
                 name,
@@ -123,7 +125,7 @@ impl Load {
         });
         Ok(Self {
             clock,
-            links,
+            relays,
             recorder,
             events,
             polls,
@@ -134,9 +136,7 @@ impl Load {
 
     fn poll(&mut self, nodes: &Addresses, stop: bool) -> Result<Batch, BoxError> {
         let now = self.clock.now();
-        for (name, upstream) in nodes {
-            self.links.set_upstream(&link(name), *upstream)?;
-        }
+        self.relays.follow(nodes)?;
         self.polls.send_replace(stop);
         let (is_last, mut events) = (self.task.is_finished(), Vec::new());
         self.events.drain(|event| events.push(event.clone()));
@@ -151,6 +151,29 @@ impl Drop for Load {
     }
 }
 
+/// Fixed local addresses that follow each node to its next pod.
+struct Relays {
+    links: LinkNet,
+    addresses: Addresses,
+}
+
+impl Relays {
+    async fn open(nodes: &Addresses, clock: RunClock, streams: RngStreams) -> Result<Self, BoxError> {
+        let (links, mut addresses) = (LinkNet::start(clock, streams).await?, nodes.clone());
+        for (name, address) in &mut addresses {
+            *address = links.open(link(name), Ipv4Addr::LOCALHOST.into(), *address).await?;
+        }
+        Ok(Self { links, addresses })
+    }
+
+    fn follow(&self, nodes: &Addresses) -> Result<(), BoxError> {
+        for (name, upstream) in nodes {
+            self.links.set_upstream(&link(name), *upstream)?;
+        }
+        Ok(())
+    }
+}
+
 fn link(node: &str) -> LinkId {
     LinkId::clients("generator", node)
 }
@@ -158,6 +181,11 @@ fn link(node: &str) -> LinkId {
 #[async_trait]
 impl rpc::Handler for Generator {
     type Request = Request;
+
+    async fn tunnel(&self, frames: Streaming<rpc::Payload>) -> Result<BoxStream<rpc::Payload>, Status> {
+        let answers = tunnel::serve(frames).await;
+        answers.map_err(|error| Status::failed_precondition(error.to_string()))
+    }
 
     async fn handle(&self, request: Request) -> Result<Value, Status> {
         let failed = |error: BoxError| Status::failed_precondition(error.to_string());

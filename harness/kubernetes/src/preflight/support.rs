@@ -99,7 +99,9 @@ fn unsupported_step(step: &StepPlan, command: Option<&CommandSpec>) -> Option<&'
     let on_plane = |plane| fault.plane().is_some_and(|it| it.covers(plane));
     let (changes, procedure) = (PodChanges::of([step]), fault.procedure());
     let runs_hooks = procedure.iter().any(|it| !matches!(it, ProcedureStep::Pod(_)));
-    let changes_clients = fault.info().group == FaultGroup::Client || on_plane(Plane::Client) || changes.scales;
+    // The controller keeps a driver's schedule, but its proxies are not on the generators' path.
+    let changes_load = fault.info().group == FaultGroup::Client || changes.scales;
+    let changes_clients = on_plane(Plane::Client) || (changes_load && command.is_some_and(|it| it.driver.is_none()));
     let refusals = [
         (
             needs.contains(&capability::BACKUPS) || procedure.contains(&ProcedureStep::Discard),

@@ -63,8 +63,18 @@ impl Command {
         let access = Access {
             tls: self.spec.tls.clone(),
             credentials: spec.credentials.clone(),
+            shards: spec.shards,
         };
-        let driver = Driver::start(&spec.command, nodes, &dir.join(LOG), &access, namespace).await?;
+        let mut driver = Driver::start(&spec.command, nodes, &dir.join(LOG), &access, namespace).await?;
+        if let Some(count) = self.spec.generators {
+            for remote in backend
+                .orchestrator()?
+                .start_drivers(&spec.command, count.into())
+                .await?
+            {
+                driver.add_remote(remote, &access).await?;
+            }
+        }
         if !driver.reports_status() {
             self.topology.groups.clear();
         }

@@ -49,7 +49,7 @@ pub(super) struct NodeLayout {
     pub(super) client_listen: SocketAddr,
     /// The address at which other nodes reach the same port.
     pub(super) client_address: SocketAddr,
-    /// Each port's listen address and the address at which other nodes reach it, by name. Empty if it is attached.
+    /// Each port's listen address and the address at which other nodes reach it, by name.
     pub(super) ports: BTreeMap<String, (SocketAddr, SocketAddr)>,
 }
 
@@ -246,6 +246,8 @@ async fn attach(
                 readiness => readiness,
             };
         }
+        let ports = spec.pods.iter().flat_map(|pods| pods.ports.clone());
+        let ports = ports.map(|(name, port)| (name, [SocketAddr::new(local.ip(), port); 2].into()));
         let spec = NodeSpec {
             zone: node.zone.clone(),
             listens: Vec::from_iter(spec.attach.contains_key(&node.name).then_some(address)),
@@ -256,7 +258,7 @@ async fn attach(
             attached: Some(spec),
             client_listen: dial,
             client_address: address,
-            ports: BTreeMap::new(),
+            ports: ports.collect(),
         };
         layout.nodes.insert(node.name.clone(), node_layout);
     }
@@ -286,7 +288,7 @@ fn node_spec(
     };
     let found = match (argv.first(), &image) {
         (Some(program), Some(_)) => PathBuf::from(program),
-        (Some(program), None) => crate::executable::find(program)
+        (Some(program), None) => crate::executable::find_program(program)
             .ok_or_else(|| SystemError::Invalid(format!("program `{program}` was not found")))?,
         // The image has a default command.
         (None, Some(_)) => PathBuf::new(),

@@ -74,7 +74,8 @@ pub struct Command {
     status_probe: Option<Box<dyn StatusProbe>>,
     /// Set once a system with a driver is laid out.
     driver: Option<Arc<Driver>>,
-    terms: Mutex<InferredTerms>,
+    /// By group.
+    terms: Mutex<BTreeMap<String, InferredTerms>>,
 }
 
 impl Command {
@@ -150,7 +151,7 @@ impl Command {
     }
 }
 
-/// Builds the topology: nodes in numeric order and, if the system reports leadership, one group on all nodes.
+/// Builds the topology: nodes in numeric order and, if the system reports leadership, each group on all nodes.
 fn topology(spec: &CommandSpec, client: Option<&ClientInfo>) -> Topology {
     let mut nodes: Vec<TopologyNode> = spec
         .nodes
@@ -169,9 +170,12 @@ fn topology(spec: &CommandSpec, client: Option<&ClientInfo>) -> Topology {
     });
     let groups = if let Some(client) = client.filter(|client| client.status_probe.is_some()) {
         BTreeMap::from([(client.name.to_owned(), spec.nodes.keys().cloned().collect())])
-    } else if spec.driver.is_some() {
+    } else if let Some(driver) = &spec.driver {
         // Removed again if the driver turns out to report no roles.
-        BTreeMap::from([(crate::driver::GROUP.to_owned(), spec.nodes.keys().cloned().collect())])
+        let groups = crate::driver::groups(driver.shards).into_iter();
+        groups
+            .map(|group| (group, spec.nodes.keys().cloned().collect()))
+            .collect()
     } else {
         BTreeMap::new()
     };
@@ -265,7 +269,12 @@ impl System for Command {
             }
         };
         let mut status = tokio::time::timeout(OBSERVE_TIMEOUT, request).await.ok()??;
-        lock(&self.terms).fill(node, &mut status);
+        for group in &mut status.groups {
+            lock(&self.terms)
+                .entry(group.group.clone())
+                .or_default()
+                .fill(node, group);
+        }
         Some(status)
     }
 

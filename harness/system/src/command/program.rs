@@ -95,7 +95,7 @@ pub fn missing_for_clock_faults(spec: &SystemSpec) -> Option<String> {
 }
 
 fn missing_program(system: &str, command: &CommandSpec) -> Option<String> {
-    let program = first_missing_program(command, |program| find(program).is_some())?;
+    let program = first_missing_program(command, |program| find_program(program).is_some())?;
     let remedy = INSTALL
         .iter()
         .find(|(name, _)| *name == program)

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::history::NodeStatus;
+use firedrill_core::history::GroupStatus;
 
-/// Numbers the leaders in the order in which they were promoted.
+/// Numbers the leaders of one group in the order in which they were promoted.
 ///
 /// A node keeps its number until it is seen as a follower. A former primary that returns and still claims its role
 /// therefore loses to its successor.
@@ -16,9 +16,9 @@ pub(super) struct InferredTerms {
 }
 
 impl InferredTerms {
-    /// Sets the term of each group in `status` that has none.
-    pub(super) fn fill(&mut self, node: &str, status: &mut NodeStatus) {
-        for group in status.groups.iter_mut().filter(|group| group.term == 0) {
+    /// Sets the term of `group`, if it has none.
+    pub(super) fn fill(&mut self, node: &str, group: &mut GroupStatus) {
+        if group.term == 0 {
             group.term_inferred = true;
             group.term = if group.leader {
                 *self.leaders.entry(node.to_owned()).or_insert_with(|| {
@@ -35,21 +35,18 @@ impl InferredTerms {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::GroupStatus;
-
     use super::*;
 
     #[test]
     fn returning_primary_loses_to_its_successor_until_it_is_promoted_again() {
         let mut terms = InferredTerms::default();
         let mut term_of = |(node, leader)| {
-            let mut status = NodeStatus::default();
-            status.groups.push(GroupStatus {
+            let mut status = GroupStatus {
                 leader,
                 ..GroupStatus::default()
-            });
+            };
             terms.fill(node, &mut status);
-            status.groups[0].term
+            status.term
         };
         let roles = [
             ("n1", true),

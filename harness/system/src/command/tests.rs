@@ -43,6 +43,7 @@ fn load() -> LoadSpec {
         users: 2,
         devices: 1,
         topics: 0,
+        consumer_groups: false,
         size_bytes: 0,
         schedule: ScheduleSpec::Constant { per_s: 100.0 },
         retry: RetrySpec::default(),

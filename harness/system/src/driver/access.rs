@@ -49,6 +49,8 @@ pub struct Access {
     pub tls: Option<TlsSpec>,
     /// Set if the system needs an account.
     pub credentials: Option<Credentials>,
+    /// Set if the load is spread over this many replica groups.
+    pub shards: Option<u32>,
 }
 
 impl Access {
@@ -57,7 +59,10 @@ impl Access {
     /// # Errors
     /// Returns the problem if the password or the file of certificates is missing.
     pub fn request(&self) -> Result<ConfigureRequest, String> {
-        let mut request = ConfigureRequest::default();
+        let mut request = ConfigureRequest {
+            shards: self.shards.unwrap_or(0),
+            ..ConfigureRequest::default()
+        };
         if let Some(credentials) = &self.credentials {
             let (username, password) = (credentials.username.clone(), credentials.password()?);
             let mut known = lock(&PASSWORDS);
@@ -84,6 +89,8 @@ impl Access {
             Some("tls")
         } else if self.credentials.is_some() && !features.credentials {
             Some("credentials")
+        } else if self.shards.is_some() && !features.shards {
+            Some("shards")
         } else {
             None
         }
@@ -91,7 +98,8 @@ impl Access {
 }
 
 /// Returns `text` without any password.
-pub(super) fn redact(text: &str) -> String {
+#[must_use]
+pub fn redact(text: &str) -> String {
     let hide = |text: String, password: &String| text.replace(password, REDACTED);
     lock(&PASSWORDS).iter().fold(text.to_owned(), hide)
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use firedrill_core::{history::ReadItem, plan::Guarantee};
+use firedrill_core::{history::ReadItem, plan::Guarantee, target::group_of};
 use firedrill_proto::firedrill::v1::{
     ConsumeRequest, DrainRequest, PerformRequest, ReadLogRequest, SetUpRequest, perform_request::Kind,
     perform_response::Outcome,
@@ -17,7 +17,7 @@ use firedrill_workload::{
 use tokio::sync::watch;
 use tonic::Code;
 
-use super::{Driver, GROUP, TEXT_MAX, call_failed, sessions::Sessions, shorten};
+use super::{Driver, TEXT_MAX, call_failed, groups, sessions::Sessions, shorten};
 
 const SET_UP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,8 +57,16 @@ impl Driver {
         })
     }
 
+    /// Returns the shard of a log or inbox, if there are shards. Names end in a count, so they take turns.
+    fn shard_of(&self, name: &str) -> Option<u32> {
+        let count = name.rsplit(|letter: char| !letter.is_ascii_digit()).next()?;
+        count.parse().unwrap_or(0_u32).checked_rem(self.shards?)
+    }
+
     /// Repeats `SetUp` until it succeeds, for up to `timeout`.
-    pub(super) async fn set_up(&self, request: SetUpRequest, timeout: Duration) -> Result<(), String> {
+    pub(super) async fn set_up(&self, mut request: SetUpRequest, timeout: Duration) -> Result<(), String> {
+        let names = request.logs.iter().chain(request.sessions.iter().map(|it| &it.inbox));
+        request.shards = names.filter_map(|it| Some((it.clone(), self.shard_of(it)?))).collect();
         let state = &self.state;
         let mut last = "no answer".to_owned();
         let repeat = async {
@@ -153,11 +161,15 @@ impl Client {
 #[async_trait]
 impl OpClient for Client {
     fn shards(&self) -> Vec<String> {
-        Vec::from_iter(self.driver.reports_status().then(|| GROUP.to_owned()))
+        match self.driver.shards {
+            None if !self.driver.reports_status() => Vec::new(),
+            shards => groups(shards),
+        }
     }
 
-    fn shard_of(&self, _log: &str) -> String {
-        self.shards().pop().unwrap_or_default()
+    fn shard_of(&self, log: &str) -> String {
+        let shard = self.driver.shard_of(log).map(group_of);
+        shard.or_else(|| self.shards().pop()).unwrap_or_default()
     }
 
     fn balancer(&self) -> Option<&Balancer> {

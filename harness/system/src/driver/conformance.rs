@@ -147,6 +147,7 @@ async fn perform(driver: &Driver, kind: Kind, item: u64) -> Outcome {
         session: Some(Session {
             user: format!("u{item}"),
             device: 1,
+            group: String::new(),
             inbox: format!("u{item}"),
         }),
     };
@@ -192,6 +193,7 @@ async fn set_up_fails(driver: &Driver) -> CheckResult {
         return CheckResult::Skipped("sessions may need no accounts");
     }
     let request = SetUpRequest {
+        shards: [].into(),
         logs: vec![LOG.to_owned()],
         sessions: Vec::new(),
     };

@@ -173,6 +173,7 @@ impl Checks<'_> {
         let sessions = ["a", "b"].map(|suffix| Session {
             user: format!("test{}{suffix}", self.id),
             device: 1,
+            group: None,
             inbox: format!("test{}{suffix}", self.id),
         });
         self.check("SetUp creates sessions", client.set_up(&sessions).await)?;

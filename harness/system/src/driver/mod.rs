@@ -14,19 +14,21 @@ mod client;
 pub mod conformance;
 pub mod live_checks;
 mod operations;
-mod process;
+pub mod process;
 mod sessions;
 
 use std::{
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
-use firedrill_backend::ClientNamespace;
+use firedrill_backend::{ClientNamespace, RemoteDriver};
 use firedrill_core::{
     base::{Nanos, RunClock, lock},
     history::{DriverDelay, Event, GroupStatus, HarnessEvent, HarnessKind, NodeStatus, Recorder, STATUS_DELAY_GAUGE},
+    target::group_of,
 };
 pub use firedrill_proto::firedrill::v1::DriverNode;
 use firedrill_proto::firedrill::v1::{
@@ -34,25 +36,27 @@ use firedrill_proto::firedrill::v1::{
     perform_request::Kind, replica_status::Role,
 };
 use firedrill_workload::{STALL_MIN, dispatcher::Executor};
+use futures_util::future::join_all;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
 use tonic::{
     Code, Status,
     transport::{Channel, Endpoint},
 };
 
 pub use self::{
-    access::{Access, Credentials},
+    access::{Access, Credentials, redact},
     client::ClientSettings,
 };
 use self::{operations::Operations, process::DriverProcess};
 use crate::SystemError;
 pub use crate::executable::find_program;
 
-/// The name of the one replica group that a driver reports on.
-pub const GROUP: &str = "cluster";
 /// Time for a driver to print its address, and to answer `Configure`.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 const PING_TIMEOUT_MS: u32 = 10_000;
 const PING_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest ping is recorded once in this interval.
@@ -64,12 +68,23 @@ const WINDOW_BYTES: u32 = 16 << 20;
 /// Maximum length of a driver's text in the history, in characters.
 const TEXT_MAX: usize = 200;
 
+/// Returns the names of the replica groups that a driver reports on.
+pub(crate) fn groups(shards: Option<u32>) -> Vec<String> {
+    shards.map_or_else(
+        || vec!["cluster".to_owned()],
+        |count| (0..count).map(group_of).collect(),
+    )
+}
+
 /// A connection to a running driver. Dropping it ends the driver.
 pub struct Driver {
     state: Arc<State>,
     rpc: DriverClient<Channel>,
     features: DriverFeatures,
     nodes: Vec<DriverNode>,
+    shards: Option<u32>,
+    /// Copies on other hosts. If there are any, they hold all sessions.
+    remotes: Vec<Self>,
     /// Runs the connection, so that the controller's work does not delay responses.
     executor: Executor,
 }
@@ -86,12 +101,32 @@ struct State {
 }
 
 impl State {
+    fn new(name: String, log: &Path, process: Option<DriverProcess>) -> Arc<Self> {
+        let clock = RunClock::start();
+        Arc::new(Self {
+            name,
+            log: log.to_owned(),
+            clock,
+            process: Mutex::new(process),
+            operations: Operations::new(clock),
+            failure: OnceLock::new(),
+            stall_limit: OnceLock::new(),
+        })
+    }
+
+    /// Fails the driver because it would ignore the scenario's `key`.
+    fn lacks(&self, key: &str) -> String {
+        self.fail(&format!(
+            "does not support `{key}`; remove that setting, or use another driver"
+        ))
+    }
+
     /// Records that the driver did `what`, unless it has failed before, and returns its first failure.
     fn fail(&self, what: &str) -> String {
         let failure = self.failure.get_or_init(|| {
             let exit = lock(&self.process).as_ref().and_then(DriverProcess::exit_status);
             let output = process::output_tail(&self.log);
-            format!("the driver `{}` {}{output}", self.name, exit.as_deref().unwrap_or(what))
+            format!("the driver {} {}{output}", self.name, exit.as_deref().unwrap_or(what))
         });
         self.operations.close();
         failure.clone()
@@ -138,35 +173,18 @@ impl Driver {
         access: &Access,
         namespace: Option<ClientNamespace>,
     ) -> Result<Self, SystemError> {
-        let request = ConfigureRequest {
-            nodes: nodes.clone(),
-            ..access.request().map_err(SystemError::Invalid)?
-        };
-        let (name, clock) = (shorten(&command.join(" ")), RunClock::start());
-        let not_started = |error| SystemError::Driver(format!("the driver `{name}` did not start: {error}"));
+        let request = access.request().map_err(SystemError::Invalid)?;
+        let name = format!("`{}`", shorten(&command.join(" ")));
+        let not_started = |error| SystemError::Driver(format!("the driver {name} did not start: {error}"));
         let (process, address) = DriverProcess::spawn(command, log, namespace.as_ref()).map_err(not_started)?;
-        let (operations, queue) = Operations::new(clock);
-        let state = Arc::new(State {
-            name,
-            log: log.to_owned(),
-            clock,
-            process: Mutex::new(Some(process)),
-            operations,
-            failure: OnceLock::new(),
-            stall_limit: OnceLock::new(),
-        });
+        let state = State::new(name, log, Some(process));
         let Ok(Ok(address)) = tokio::time::timeout(START_TIMEOUT, address).await else {
             let what = format!("did not print its address, as `127.0.0.1:PORT`, within {START_TIMEOUT:?}");
             return Err(SystemError::Driver(state.fail_after_exit(&what).await));
         };
-        let executor = Executor::new(&clock)?;
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(SystemError::other)?;
-        let endpoint = endpoint
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES);
         // The channel keeps the namespace's relays open.
         let namespace = Arc::new(namespace);
-        let connector = tower::service_fn(move |_| {
+        let dial = move || {
             let namespace = Arc::clone(&namespace);
             async move {
                 let stream = match &*namespace {
@@ -174,8 +192,52 @@ impl Driver {
                     None => TcpStream::connect(address).await?,
                 };
                 stream.set_nodelay(true)?;
-                std::io::Result::Ok(TokioIo::new(stream))
+                Ok(stream)
             }
+        };
+        Self::configure(state, dial, ConfigureRequest { nodes, ..request }, access).await
+    }
+
+    /// Adds a copy of the driver that runs on another host.
+    pub(crate) async fn add_remote(&mut self, remote: RemoteDriver, access: &Access) -> Result<(), SystemError> {
+        let node = |own: &DriverNode| DriverNode {
+            address: remote
+                .addresses
+                .get(&own.name)
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            // The local copy's relays cannot be reached from there, and only it is asked for statuses.
+            direct: own.advertised.clone(),
+            ..own.clone()
+        };
+        let request = ConfigureRequest {
+            nodes: self.nodes.iter().map(node).collect(),
+            ..access.request().map_err(SystemError::Invalid)?
+        };
+        let state = State::new(format!("{} in {}", self.state.name, remote.host), &remote.log, None);
+        let mut stream = Some(remote.stream);
+        let dial = move || std::future::ready(stream.take().ok_or(io::ErrorKind::NotConnected.into()));
+        self.remotes.push(Self::configure(state, dial, request, access).await?);
+        Ok(())
+    }
+
+    async fn configure<S, F>(
+        state: Arc<State>,
+        mut dial: impl FnMut() -> F + Send + 'static,
+        request: ConfigureRequest,
+        access: &Access,
+    ) -> Result<Self, SystemError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        F: Future<Output = io::Result<S>> + Send + 'static,
+    {
+        let (executor, nodes) = (Executor::new(&state.clock)?, request.nodes.clone());
+        let endpoint = Endpoint::from_static("http://localhost")
+            .initial_stream_window_size(WINDOW_BYTES)
+            .initial_connection_window_size(WINDOW_BYTES);
+        let connector = tower::service_fn(move |_| {
+            let stream = dial();
+            async { stream.await.map(TokioIo::new) }
         });
         let channel = executor.run(async move { endpoint.connect_with_connector_lazy(connector) });
         let mut rpc = DriverClient::new(channel.await?);
@@ -187,18 +249,19 @@ impl Driver {
         };
         let features = features.map_err(SystemError::Driver)?;
         if let Some(key) = access.ignored(&features) {
-            let what = format!("does not support `{key}`; remove that setting, or use another driver");
-            return Err(SystemError::Driver(state.fail(&what)));
+            return Err(SystemError::Driver(state.lacks(key)));
         }
         let driver = Self {
             features,
             state: Arc::clone(&state),
             rpc: rpc.clone(),
             nodes,
+            shards: access.shards,
+            remotes: Vec::new(),
             executor,
         };
         driver.executor.handle().spawn(async move {
-            let problem = state.operations.run(rpc, queue).await;
+            let problem = state.operations.run(rpc).await;
             state.fail_after_exit(&problem).await;
         });
         if driver.ping().await.is_none() {
@@ -210,7 +273,12 @@ impl Driver {
     /// Returns the first thing that the driver did wrong, with the end of its output.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
-        self.state.failure.get().cloned()
+        // The local copy is stopped when another fails.
+        self.processes().rev().find_map(|it| it.state.failure.get().cloned())
+    }
+
+    fn processes(&self) -> impl DoubleEndedIterator<Item = &Self> {
+        std::iter::once(self).chain(&self.remotes)
     }
 
     /// Returns the failure of a driver whose request was left unanswered. The cause may still be on its way.
@@ -247,32 +315,40 @@ impl Driver {
         Some(self.state.clock.now().since(sent))
     }
 
+    /// Like [`Driver::ping`], and fails a driver that takes `limit` under load.
+    async fn ping_within(&self, limit: Duration) -> Option<Duration> {
+        let load = self.state.operations.load();
+        let round_trip = self.ping().await?;
+        // Without load, as during the final read, a slow driver distorts nothing.
+        if round_trip >= limit && self.state.operations.load() > load {
+            self.state.fail(&format!(
+                "stalled: it took {} ms to answer a ping; the limit is {} ms, the lower of `validity.driver_stall` \
+                 and the load's `timeout`",
+                round_trip.as_millis(),
+                limit.as_millis()
+            ));
+        }
+        Some(round_trip)
+    }
+
     /// Records the driver's description, and then its delay for the error bounds, until it fails.
     pub async fn record_delays(&self, system: &str, recorder: &Recorder, clock: RunClock) {
         recorder.record(Event::Harness(HarnessEvent {
             at: clock.now(),
             kind: HarnessKind::Note,
             text: format!(
-                "driver `{}` of {system}: {}",
+                "driver {} of {system}: {}",
                 self.state.name,
                 access::redact(&self.features.description)
             ),
         }));
         let (mut from, mut longest) = (clock.now(), Duration::ZERO);
         loop {
-            let load = self.state.operations.load();
-            let Some(round_trip) = self.ping().await else { return };
-            // Without load, as during the final read, a slow driver distorts nothing.
             let limit = self.state.stall_limit.get().copied().unwrap_or(STALL_MIN);
-            if round_trip >= limit && self.state.operations.load() > load {
-                self.state.fail(&format!(
-                    "stalled: it took {} ms to answer a ping; the limit is {} ms, the lower of `validity.driver_stall` \
-                     and the load's `timeout`",
-                    round_trip.as_millis(),
-                    limit.as_millis()
-                ));
+            for round_trip in join_all(self.processes().map(|it| it.ping_within(limit))).await {
+                let Some(round_trip) = round_trip else { return };
+                longest = longest.max(round_trip);
             }
-            longest = longest.max(round_trip);
             let at = clock.now();
             if at.since(from) >= DELAY_INTERVAL {
                 recorder.record(Event::custom(DriverDelay {
@@ -292,28 +368,35 @@ impl Driver {
         if !self.reports_status() {
             return None;
         }
-        let request = GetReplicaStatusRequest { node: node.to_owned() };
-        let status = self.rpc.clone().get_replica_status(request).await;
-        let unavailable = |status: &Status| self.state.expect_unavailable("GetReplicaStatus", status);
-        let status = status.inspect_err(unavailable).ok()?.into_inner();
-        if status.role() == Role::Unspecified {
-            self.state.fail(&format!("reported {node} without a valid `role`"));
-            return None;
+        let ask = |shard| async move {
+            let node = node.to_owned();
+            self.rpc
+                .clone()
+                .get_replica_status(GetReplicaStatusRequest { node, shard })
+                .await
+        };
+        let answers = join_all((0..self.shards.unwrap_or(1)).map(ask)).await;
+        let (mut all, mut delay_ms) = (NodeStatus::default(), 0);
+        for (group, status) in groups(self.shards).into_iter().zip(answers) {
+            let unavailable = |status: &Status| self.state.expect_unavailable("GetReplicaStatus", status);
+            let status = status.inspect_err(unavailable).ok()?.into_inner();
+            if status.role() == Role::Unspecified {
+                self.state.fail(&format!("reported {node} without a valid `role`"));
+                return None;
+            }
+            all.groups.extend((status.role() != Role::None).then(|| GroupStatus {
+                group,
+                leader: status.role() == Role::Leader,
+                term: status.term,
+                in_sync: status.in_sync,
+                ..GroupStatus::default()
+            }));
+            (all.release, delay_ms) = (shorten(&status.version), status.delay_ms.max(delay_ms));
         }
-        let group = (status.role() != Role::None).then(|| GroupStatus {
-            group: GROUP.to_owned(),
-            leader: status.role() == Role::Leader,
-            term: status.term,
-            in_sync: status.in_sync,
-            ..GroupStatus::default()
-        });
-        let delay = (status.delay_ms > 0).then(|| (STATUS_DELAY_GAUGE.to_owned(), status.delay_ms.into()));
-        Some(NodeStatus {
-            groups: Vec::from_iter(group),
-            release: shorten(&status.version),
-            gauges: delay.into_iter().collect(),
-            ..NodeStatus::default()
-        })
+        if delay_ms > 0 {
+            all.gauges.insert(STATUS_DELAY_GAUGE.to_owned(), delay_ms.into());
+        }
+        Some(all)
     }
 }
 

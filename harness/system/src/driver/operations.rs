@@ -27,6 +27,8 @@ const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Operations {
     clock: RunClock,
     requests: mpsc::Sender<PerformRequest>,
+    /// Their other end, until the stream runs.
+    queue: Mutex<Option<mpsc::Receiver<PerformRequest>>>,
     /// `None` once the stream has ended.
     open: Mutex<Option<BTreeMap<u64, OpenRequest>>>,
     next_id: AtomicU64,
@@ -41,16 +43,16 @@ struct OpenRequest {
 }
 
 impl Operations {
-    pub(super) fn new(clock: RunClock) -> (Self, mpsc::Receiver<PerformRequest>) {
+    pub(super) fn new(clock: RunClock) -> Self {
         let (requests, queue) = mpsc::channel(QUEUE_MAX);
-        let operations = Self {
+        Self {
             clock,
             requests,
+            queue: Mutex::new(Some(queue)),
             open: Mutex::new(Some(BTreeMap::new())),
             next_id: AtomicU64::new(1),
             load: AtomicU64::new(0),
-        };
-        (operations, queue)
+        }
     }
 
     /// Returns the number of operations so far, without pings.
@@ -78,7 +80,8 @@ impl Operations {
     }
 
     /// Runs the stream until the driver fails, and returns what it did wrong.
-    pub(super) async fn run(&self, mut rpc: DriverClient<Channel>, queue: mpsc::Receiver<PerformRequest>) -> String {
+    pub(super) async fn run(&self, mut rpc: DriverClient<Channel>) -> String {
+        let queue = lock(&self.queue).take().expect("the stream runs once");
         let receive = async {
             let mut responses = rpc.perform(ReceiverStream::new(queue)).await?.into_inner();
             while let Some(response) = responses.message().await? {

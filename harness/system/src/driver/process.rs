@@ -28,13 +28,16 @@ const LINE_MAX: u64 = 1 << 20;
 const TAIL_BYTES: u64 = 1000;
 
 /// A running driver. Dropping it kills its process group.
-pub(super) struct DriverProcess {
+pub struct DriverProcess {
     child: Child,
 }
 
 impl DriverProcess {
     /// Starts `command` with its output in `log`. The receiver gets the first loopback address that it prints.
-    pub(super) fn spawn(
+    ///
+    /// # Errors
+    /// Fails if the program or the file cannot be opened.
+    pub fn spawn(
         command: &[String],
         log: &Path,
         namespace: Option<&ClientNamespace>,
@@ -68,7 +71,8 @@ impl DriverProcess {
     }
 
     /// Describes how the process ended, if it has. It is not reaped, so that its id stays reserved until the drop.
-    pub(super) fn exit_status(&self) -> Option<String> {
+    #[must_use]
+    pub fn exit_status(&self) -> Option<String> {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         match waitid(Id::Pid(self.pid()), flags).ok()? {
             WaitStatus::Exited(_, code) => Some(format!("exited with status {code}")),
@@ -116,7 +120,8 @@ fn copy_output(
 }
 
 /// Returns the end of the file `log` as further lines of an error, or nothing if it is empty.
-pub(super) fn output_tail(log: &Path) -> String {
+#[must_use]
+pub fn output_tail(log: &Path) -> String {
     let mut tail = Vec::new();
     let read = File::open(log).and_then(|mut file| {
         file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;

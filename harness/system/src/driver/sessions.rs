@@ -23,6 +23,19 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
+    /// Returns the processes that hold the connections.
+    fn holders(&self) -> &[Driver] {
+        match &self.driver.remotes[..] {
+            [] => std::slice::from_ref(&*self.driver),
+            remotes => remotes,
+        }
+    }
+
+    /// Returns the one that holds all connections of a session.
+    fn holder(&self, connection: u64) -> &Driver {
+        &self.holders()[(connection >> 32) as usize % self.holders().len()]
+    }
+
     async fn perform(
         &self,
         kind: Kind,
@@ -36,7 +49,7 @@ impl Sessions {
             timeout_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
             ..rest
         };
-        match self.driver.state.operations.perform(request).await {
+        match self.holder(connection).state.operations.perform(request).await {
             Some(response) if response.outcome() == Outcome::Ok => Ok(()),
             Some(response) if response.outcome() == Outcome::Failed => {
                 Err(CallFailure::refused(shorten(&response.error)))
@@ -53,9 +66,34 @@ impl Sessions {
             .await
         {
             let what = format!("did not answer {} with OK: {}", kind.as_str_name(), failure.reason);
-            self.driver.state.fail(&what);
+            self.holder(connection).state.fail(&what);
         }
     }
+}
+
+fn listen(driver: &Driver, sink: Arc<EventSink>) {
+    let (state, mut rpc) = (Arc::clone(&driver.state), driver.rpc.clone());
+    let listen = async move {
+        let mut events = rpc.listen(ListenRequest {}).await?.into_inner();
+        while let Some(proto::ConnectionEvent { connection, event }) = events.message().await? {
+            let result = match &event {
+                Some(Event::Message(message)) => {
+                    let (body, sender) = (&message.body, Some(&*message.sender).filter(|it| !it.is_empty()));
+                    sink(connection, ConnectionEvent::Message { body, sender })
+                }
+                Some(Event::Closed(reason)) => sink(connection, ConnectionEvent::Closed(&shorten(reason))),
+                None => return Ok(format!("sent an empty event for connection {connection}")),
+            };
+            if let Err(problem) = result {
+                return Ok(format!("sent an event for connection {connection}, {problem}"));
+            }
+        }
+        Ok("ended the Listen stream".to_owned())
+    };
+    driver.executor.handle().spawn(async move {
+        let problem = listen.await.unwrap_or_else(|status| call_failed("Listen", &status));
+        state.fail_after_exit(&problem).await;
+    });
 }
 
 fn to_proto(session: &Session) -> proto::Session {
@@ -63,42 +101,29 @@ fn to_proto(session: &Session) -> proto::Session {
         user: session.user.clone(),
         device: session.device,
         inbox: session.inbox.clone(),
+        group: session.group.clone().unwrap_or_default(),
     }
 }
 
 #[async_trait]
 impl SessionClient for Sessions {
     async fn set_up(&self, sessions: &[Session]) -> Result<(), String> {
+        if !self.driver.features.consumer_groups && sessions.iter().any(|it| it.group.is_some()) {
+            return Err(self.driver.state.lacks("consumer_groups"));
+        }
         let request = SetUpRequest {
             sessions: sessions.iter().map(to_proto).collect(),
             ..SetUpRequest::default()
         };
-        self.driver.set_up(request, self.settings.set_up_timeout).await
+        for driver in self.driver.processes() {
+            driver.set_up(request.clone(), self.settings.set_up_timeout).await?;
+        }
+        Ok(())
     }
 
     fn listen(&self, sink: EventSink) {
-        let (state, mut rpc) = (Arc::clone(&self.driver.state), self.driver.rpc.clone());
-        let listen = async move {
-            let mut events = rpc.listen(ListenRequest {}).await?.into_inner();
-            while let Some(proto::ConnectionEvent { connection, event }) = events.message().await? {
-                let result = match &event {
-                    Some(Event::Message(message)) => {
-                        let (body, sender) = (&message.body, Some(&*message.sender).filter(|it| !it.is_empty()));
-                        sink(connection, ConnectionEvent::Message { body, sender })
-                    }
-                    Some(Event::Closed(reason)) => sink(connection, ConnectionEvent::Closed(&shorten(reason))),
-                    None => return Ok(format!("sent an empty event for connection {connection}")),
-                };
-                if let Err(problem) = result {
-                    return Ok(format!("sent an event for connection {connection}, {problem}"));
-                }
-            }
-            Ok("ended the Listen stream".to_owned())
-        };
-        self.driver.executor.handle().spawn(async move {
-            let problem = listen.await.unwrap_or_else(|status| call_failed("Listen", &status));
-            state.fail_after_exit(&problem).await;
-        });
+        let sink = Arc::new(sink);
+        self.holders().iter().for_each(|it| listen(it, Arc::clone(&sink)));
     }
 
     async fn connect(
@@ -108,7 +133,7 @@ impl SessionClient for Sessions {
         node: Option<usize>,
         timeout: Duration,
     ) -> Result<(), CallFailure> {
-        let node = node.map(|index| &self.driver.nodes[index]);
+        let node = node.map(|index| &self.holder(connection).nodes[index]);
         let request = PerformRequest {
             session: Some(to_proto(session)),
             node: node.map(|it| it.name.clone()).unwrap_or_default(),

@@ -32,6 +32,7 @@ fn scripted_run(outages: Vec<ScriptedOutage>) -> ScriptedRun {
             users: 8,
             devices: 1,
             topics: 0,
+            consumer_groups: false,
             size_bytes: 32,
             schedule: ScheduleSpec::Constant { per_s: 200.0 },
             retry: RetrySpec {

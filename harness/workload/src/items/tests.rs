@@ -43,6 +43,7 @@ pub(super) fn load(class: Class, users: u32, probe: bool) -> LoadSpec {
         users,
         devices: 1,
         topics: 0,
+        consumer_groups: false,
         size_bytes: 64,
         schedule: ScheduleSpec::Constant { per_s: 100.0 },
         retry: RetrySpec::default(),

@@ -22,9 +22,10 @@ use firedrill_core::{
 use firedrill_workload::{
     LoadSpec, RetrySpec,
     engine::{AttemptPolicy, Intent},
+    messaging::session_number,
 };
 
-use super::{ChatState, class, population::Population, probe::Probe, user_pool::Actor};
+use super::{ChatState, class, probe::Probe, user_pool::Actor};
 
 /// Reads per second of each watched conversation.
 const PER_S: f64 = 2.0;
@@ -37,7 +38,6 @@ pub(super) struct Watch {
     conversation: u64,
     /// The participant whose identity the reads use.
     reader: usize,
-    pub(super) shard: String,
     session: u64,
     timeout: Duration,
     /// The highest position read so far.
@@ -70,11 +70,10 @@ pub(super) fn watches(chat: &ChatState) -> Vec<Arc<Watch>> {
         .flat_map(|_| by_shard.iter().map(|it| (it, true)));
     (first..)
         .zip(by_shard.iter().map(|it| (it, false)).chain(stale))
-        .map(|(session, ((shard, (conversation, reader)), stale))| {
+        .map(|(session, ((_, (conversation, reader)), stale))| {
             Arc::new(Watch {
                 conversation: *conversation,
                 reader: *reader,
-                shard: (*shard).to_owned(),
                 session,
                 timeout,
                 after: AtomicU64::new(0),

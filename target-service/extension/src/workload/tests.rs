@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use firedrill_check::{Finding, Verdict};
 use firedrill_core::{
-    base::{Nanos, lock},
+    base::Nanos,
     history::{Delivered, Event, Header, History, Operation, Outcome, ReadBack, SessionChange, Subject},
 };
 use firedrill_proto::chat::v1::{PeerMessage, SubscribeRequest};
@@ -231,6 +231,7 @@ fn load() -> LoadSpec {
         users: 20,
         devices: 2,
         topics: 0,
+        consumer_groups: false,
         size_bytes: 64,
         schedule: ScheduleSpec::Constant { per_s: 100.0 },
         retry: RetrySpec::default(),

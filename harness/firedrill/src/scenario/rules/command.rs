@@ -75,8 +75,8 @@ pub(super) fn command(
 fn generators(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
     let Some(count) = own.generators else { return };
     findings.check_range(path, count, 1..=GENERATORS_MAX);
-    findings.check(own.driver.is_none() && own.tls.is_none(), path, || {
-        "generator pods run only built-in clients without TLS; remove `generators`, or `driver` and `tls`".to_owned()
+    findings.check(own.driver.is_some() || own.tls.is_none(), path, || {
+        "generator pods run built-in clients only without TLS; remove `generators` or `tls`".to_owned()
     });
 }
 
@@ -142,6 +142,10 @@ fn attach(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut F
         );
     }
     if let Some(pods) = &own.pods {
+        let is_used = pods.ports.is_empty() || (own.driver.is_some() && !pods.ports.contains_key("client"));
+        findings.check(is_used, &format!("{path}.pods.ports"), || {
+            "`ports` lists the ports other than `client` that a `driver` needs; remove the rest".to_owned()
+        });
         return findings.check(
             !pods.selector.trim().is_empty(),
             &format!("{path}.pods.selector"),

@@ -15,9 +15,13 @@ pub(super) fn driver(own: &CommandEntry, path: &str, findings: &mut Findings<'_>
             "a driver replaces the built-in client; remove `driver` or `client`".to_owned()
         });
     }
+    if let Some(shards) = own.shards {
+        findings.check_range(&format!("{path}.shards"), shards, 1..=CommandEntry::SHARDS_MAX);
+    }
     let options = [
         ("driver_network", own.driver_network.is_some()),
         ("credentials", own.credentials.is_some()),
+        ("shards", own.shards.is_some()),
     ];
     for (key, is_set) in options {
         findings.check(!is_set || own.driver.is_some(), &format!("{path}.{key}"), || {

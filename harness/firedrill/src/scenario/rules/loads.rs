@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use firedrill_core::{
     base::HumanDuration,
     history::{Class, Trigger},
+    plan::Order,
 };
 use hyper::{
     Method, Uri,
@@ -12,7 +13,7 @@ use hyper::{
 };
 
 use crate::scenario::{
-    ClientKind, Findings, Scenario, SystemEntry, SystemKind,
+    ClientKind, Findings, GuaranteeEntry, Scenario, SystemEntry, SystemKind,
     load::{LoadEntry, RequestEntry, RetryEntry, Schedule, SendEntry, budget_per_s, budget_percent},
     load_kind::{LoadContext, LoadKind, LoadOutline},
 };
@@ -51,6 +52,12 @@ pub(super) fn loads(scenario: &Scenario, own_client: bool, findings: &mut Findin
             &path,
             || "a driver takes either `send` loads or others, not both; use two scenarios".to_owned(),
         );
+        let is_spread = system
+            .and_then(SystemEntry::command)
+            .is_some_and(|it| it.driver.is_some() && it.generators.is_some());
+        findings.check(!is_spread || load.send.is_some(), &path, || {
+            "with a `driver`, generator pods hold sessions; use a `send` load, or remove `generators`".to_owned()
+        });
         one_probe(scenario, i, &path, findings);
     }
     operation_settings(scenario, findings);
@@ -82,13 +89,28 @@ fn operation_settings(scenario: &Scenario, findings: &mut Findings<'_>) {
             context.check_size(send.size, findings);
             if let Some(topics) = send.topics {
                 context.check_range("topics", topics, 1, send.users.max(1), findings);
-                let has_topics = scenario
-                    .system_named(load.system)
-                    .is_none_or(|(_, it)| has_consumer(it));
-                findings.check(has_topics, &format!("load[{}].send.topics", load.index), || {
-                    "only a system with a `driver` has topics; remove the key".to_owned()
+            }
+            let system = scenario.system_named(load.system).map(|(_, it)| it);
+            let path = |key| format!("load[{}].send.{key}", load.index);
+            for (key, is_set) in [
+                ("topics", send.topics.is_some()),
+                ("consumer_groups", send.consumer_groups),
+            ] {
+                findings.check(!is_set || system.is_none_or(has_consumer), &path(key), || {
+                    format!(
+                        "only a system with a `driver` has {}; remove the key",
+                        key.replace('_', " ")
+                    )
                 });
             }
+            let own = system.and_then(SystemEntry::command).filter(|_| send.consumer_groups);
+            let is_unordered =
+                own.is_none_or(|it| GuaranteeEntry::resolve(it.guarantee.as_deref()).order == Order::Any);
+            findings.check(is_unordered, &path("consumer_groups"), || {
+                "competing consumers see no common order; give the system a `guarantee` without one, such as \
+                 `[at_least_once]`"
+                    .to_owned()
+            });
         } else if let (Class::Put, Some(put)) = (load.class, &entry.put) {
             context.check_range("keys", put.keys, 1, KEYS_MAX, findings);
             context.check_size(put.size, findings);

@@ -15,6 +15,8 @@ pub struct Session {
     pub device: u32,
     /// The address whose messages it gets: the user's name, or a topic that other users share.
     pub inbox: String,
+    /// Its consumer group. Each message of the inbox must reach one member.
+    pub group: Option<String>,
 }
 
 /// What happens on a connection.
@@ -34,8 +36,9 @@ pub enum ConnectionEvent<'a> {
 /// Takes the events of each connection in order. An error says what the client should not have reported.
 pub type EventSink = Box<dyn Fn(u64, ConnectionEvent<'_>) -> Result<(), &'static str> + Send + Sync>;
 
-/// A client that holds many connections, each under a number that the workload chooses. It never retries or reconnects,
-/// and every call returns within its timeout or a few seconds.
+/// A client that holds many connections, each under a number that the workload chooses. Its upper 32 bits are the
+/// same for all connections of a session. The client never retries or reconnects, and
+/// every call returns within its timeout or a few seconds.
 #[async_trait]
 pub trait SessionClient: Send + Sync {
     /// Creates the accounts that `sessions` need. Called once, first.

@@ -105,7 +105,7 @@ impl Shared {
         match event {
             ConnectionEvent::Closed(reason) => state.end(connection, reason),
             ConnectionEvent::Message { body, sender } => match payload::decode(body) {
-                Some(id) if id >= markers::FIRST => self.markers.arrived(id, slot),
+                Some(id) if id >= markers::FIRST => self.markers.arrived(id, self.population.members[slot].group.start),
                 Some(id) if connection <= silenced && id > after => {
                     return Err("which was closed or paused before the message was sent");
                 }
@@ -132,7 +132,7 @@ impl Shared {
             system: self.engine.system.clone(),
             session,
             user: member.user,
-            device: member.session.device,
+            device: self.population.identity(slot).1,
             connection: attempt,
             incarnation: 0,
             sequence: self.states[slot].received.fetch_add(1, Ordering::Relaxed) + 1,
@@ -145,7 +145,7 @@ impl Shared {
             hash: payload::hash(body),
             repeated_on_wire: false,
         };
-        self.traffic.record_delivery(session, event);
+        self.traffic.record_delivery(session_number(member.group.start), event);
     }
 }
 
@@ -208,8 +208,9 @@ impl BrokerDevice {
 #[async_trait]
 impl Device for BrokerDevice {
     fn identity(&self) -> Option<(u64, u32)> {
-        let member = &self.shared.population.members[self.slot];
-        self.monitored.is_none().then_some((member.user, member.session.device))
+        self.monitored
+            .is_none()
+            .then(|| self.shared.population.identity(self.slot))
     }
 
     async fn connect(&mut self) -> Result<SessionChange, CallFailure> {

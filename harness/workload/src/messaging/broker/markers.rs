@@ -158,7 +158,12 @@ pub(super) async fn confirm_losses(shared: Arc<Shared>) {
     if lacking.is_empty() {
         return;
     }
-    let links = lacking.iter().map(|slot| (*slot, shared.states[*slot].link()));
+    // Any member of a consumer group may hold the messages.
+    let members = |slot: &usize| shared.population.members[*slot].group.clone();
+    let links = lacking
+        .iter()
+        .flat_map(members)
+        .map(|slot| (slot, shared.states[slot].link()));
     let mut old: BTreeMap<_, _> = links.collect();
     for (slot, _) in old.iter().filter(|(_, link)| link.is_some()) {
         shared.states[*slot].log_in_again.notify_one();
@@ -167,7 +172,8 @@ pub(super) async fn confirm_losses(shared: Arc<Shared>) {
         clock.sleep(POLL_INTERVAL).await;
         old.retain(|slot, before| [None, *before].contains(&shared.states[*slot].link()));
     }
-    let back = lacking.into_iter().filter(|slot| !old.contains_key(slot)).collect();
+    let is_back = |slot: &usize| members(slot).all(|it| !old.contains_key(&it));
+    let back = lacking.into_iter().filter(is_back).collect();
     let groups = group(&shared, &back, |slot| shared.node_of(slot)).into_values();
     let path = |recipients: BTreeSet<usize>| {
         Some(Path {
@@ -177,10 +183,10 @@ pub(super) async fn confirm_losses(shared: Arc<Shared>) {
     };
     let unreached = test_all(&shared, groups.filter_map(path).collect(), MARKER_PATIENCE).await;
     if wait_for_quiet(&shared, clock.now().plus(CONFIRM_TIMEOUT)).await {
-        for slot in back.difference(&unreached) {
+        for slot in back.difference(&unreached).flat_map(members) {
             engine.recorder.record(Event::custom(ConsumerDrained {
                 system: engine.system.clone(),
-                session: Some(session_number(*slot)),
+                session: Some(session_number(slot)),
                 at,
             }));
         }

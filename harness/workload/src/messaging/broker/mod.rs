@@ -91,7 +91,7 @@ impl Broker {
         let nodes = config.client.balancer().map(|it| it.names().len()).filter(|it| *it > 1);
         let has_probe = config.loads.iter().any(|load| load.probe.is_some());
         let probes = if has_probe {
-            members(&*config.client).len().max(1)
+            members(&*config.client).len().max(config.client.shards().len()).max(1)
         } else {
             0
         };

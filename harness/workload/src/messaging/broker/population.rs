@@ -19,6 +19,8 @@ pub(super) struct Member {
     pub(super) user: u64,
     /// An index into [`Population::inboxes`].
     pub(super) inbox: usize,
+    /// The slots of its consumer group, or else its own. The first stands for all of them as a recipient.
+    pub(super) group: Range<usize>,
 }
 
 /// An address and its subscribers.
@@ -28,6 +30,7 @@ pub(super) struct Inbox {
     /// Its name in the history.
     pub(super) log: String,
     pub(super) users: Vec<u64>,
+    /// One slot of each recipient.
     pub(super) subscribers: Vec<usize>,
     /// One slot of each user who sends to it.
     pub(super) senders: Vec<usize>,
@@ -72,7 +75,8 @@ impl Population {
             let topics: Vec<usize> = names.map(|name| population.add_inbox(&name)).collect();
             topic_number += load.topics;
             let topic_of = |user: usize| user.checked_rem(topics.len()).map(|index| topics[index]);
-            let users = (0..load.users as usize).map(|user| population.add_user(topic_of(user), load.devices));
+            let users = (0..load.users as usize)
+                .map(|user| population.add_user(topic_of(user), load.devices, load.consumer_groups));
             let mut ring: Vec<usize> = users.collect();
             ring.shuffle(&mut streams.stream(&format!("partners {number}")));
             let (turns, has_topics) = (ring.len() * PARTNERS.min(ring.len().saturating_sub(1)), load.topics > 0);
@@ -86,8 +90,8 @@ impl Population {
                 population.inboxes[inbox].senders.push(sender);
             }
         }
-        // Consecutive slots start on different nodes. A single probe needs a second user to write to.
-        let probe_users = (0..probes + usize::from(probes == 1)).map(|_| population.add_user(None, 1));
+        // Consecutive users differ in node and shard. A single probe needs a second user to write to.
+        let probe_users = (0..probes + usize::from(probes == 1)).map(|_| population.add_user(None, 1, false));
         let probe_users: Vec<usize> = probe_users.collect();
         for (sender, recipient) in probe_users.iter().zip(probe_users.iter().cycle().skip(1)).take(probes) {
             let inbox = population.members[*recipient].inbox;
@@ -96,7 +100,7 @@ impl Population {
         }
         let first = population.members.len();
         for _ in 0..2 * monitors {
-            population.add_user(None, 1);
+            population.add_user(None, 1, false);
         }
         population.monitors = first..first + monitors;
         population
@@ -112,21 +116,25 @@ impl Population {
     }
 
     /// Returns the slot of the user's first device.
-    fn add_user(&mut self, topic: Option<usize>, devices: u32) -> usize {
+    fn add_user(&mut self, topic: Option<usize>, devices: u32, is_group: bool) -> usize {
         self.users += 1;
         let (name, first) = (format!("u{}", self.users), self.members.len());
         let inbox = topic.unwrap_or_else(|| self.add_inbox(&name));
-        self.members.extend((1..=devices).map(|device| Member {
+        let (user, slots) = (format!("{}{name}", self.scope), first..first + devices as usize);
+        self.members.extend(slots.clone().zip(1..).map(|(slot, device)| Member {
             session: Session {
-                user: format!("{}{name}", self.scope),
+                user: user.clone(),
+                group: is_group.then(|| user.clone()),
                 device,
                 inbox: self.inboxes[inbox].address.clone(),
             },
             user: self.users,
+            group: if is_group { slots.clone() } else { slot..slot + 1 },
             inbox,
         }));
         self.inboxes[inbox].users.push(self.users);
-        self.inboxes[inbox].subscribers.extend(first..self.members.len());
+        let recipients = slots.filter(|slot| self.members[*slot].group.start == *slot);
+        self.inboxes[inbox].subscribers.extend(recipients);
         first
     }
 
@@ -142,6 +150,12 @@ impl Population {
         let distance = if *has_topics { 0 } else { 1 + round % partners };
         let recipient = ring[(index + distance) % ring.len()];
         (ring[index] + round / partners % devices, self.members[recipient].inbox)
+    }
+
+    /// Returns the user and device of a slot in the history, where a consumer group is one device.
+    pub(super) fn identity(&self, slot: usize) -> (u64, u32) {
+        let first = &self.members[self.members[slot].group.start];
+        (first.user, first.session.device)
     }
 
     /// Returns the number of the user called `name`.

@@ -75,6 +75,7 @@ impl Sender {
         let (author, inbox) = (shared.population.members[slot].user, &shared.population.inboxes[inbox]);
         let mut intent = shared.intent(slot, Class::Send, intended);
         let body = payload::encode_from(author, intent.id, shared.loads[self.load].size_bytes as usize);
+        intent.shard = shared.client.shard_of(&inbox.address);
         intent.probe = self.probe.is_some();
         intent.subject = Subject::Item {
             group: false,
