@@ -24,7 +24,7 @@ echo 'hostssl all all 127.0.0.1/32 scram-sha-256' >data/pg_hba.conf
 unshare --map-user=65534 postgres -D data -h 127.0.0.1 -p "${ports[postgres]}" -k '' \
   -c ssl=on -c ssl_cert_file=../server.pem -c ssl_key_file=../server.key >postgres.log 2>&1 &
 printf '%s\n' "listeners.tcp = none" "listeners.ssl.1 = 127.0.0.1:${ports[rabbitmq]}" "default_user = app" "default_pass = $PASSWORD" \
-  "ssl_options.certfile = $PWD/server.pem" "ssl_options.keyfile = $PWD/server.key" >rabbitmq.conf
+  "ssl_options.certfile = $PWD/server.pem" "ssl_options.keyfile = $PWD/server.key" "distribution.listener.interface = 127.0.0.1" >rabbitmq.conf
 # The PID namespace ends epmd together with the server. unshare itself ignores SIGTERM.
 HOME=$PWD ERL_EPMD_PORT=$(free_port) ERL_EPMD_ADDRESS=127.0.0.1 RABBITMQ_DIST_PORT=$(free_port) RABBITMQ_NODENAME=rabbit@localhost \
   RABBITMQ_CONFIG_FILE=$PWD/rabbitmq.conf RABBITMQ_MNESIA_BASE=$PWD RABBITMQ_LOG_BASE=$PWD RABBITMQ_ENABLED_PLUGINS_FILE=$PWD/plugins \

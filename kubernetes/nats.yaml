@@ -34,6 +34,7 @@ spec:
             - --cluster=nats://0.0.0.0:6222
             - --routes=nats://nats-0.nats:6222,nats://nats-1.nats:6222,nats://nats-2.nats:6222
           readinessProbe: { httpGet: { path: "/healthz?js-server-only=true", port: 8222 }, periodSeconds: 1 }
+          resources: { requests: { cpu: 200m } }
           volumeMounts: [{ name: data, mountPath: /data }]
       # It outlives a killed container, but not the pod.
       volumes: [{ name: data, emptyDir: { medium: Memory } }]

@@ -13,12 +13,13 @@ import pathlib
 import sys
 import time
 
+import paho.mqtt.client as paho
+import slixmpp
+
 PAUSE = 0.05
 
 
 async def xmpp(host, user, received):
-    import slixmpp
-
     client = slixmpp.ClientXMPP(f"{user}@localhost/only", "secret", plugin_config={"feature_mechanisms": {"unencrypted_plain": True}})
     client.enable_plaintext, client.enable_starttls, client.enable_direct_tls = True, False, False
     client.register_plugin("xep_0077", {"force_registration": True})
@@ -37,8 +38,6 @@ async def xmpp(host, user, received):
 
 
 async def mqtt(host, user, received):
-    import paho.mqtt.client as paho
-
     client = paho.Client(paho.CallbackAPIVersion.VERSION2, user, clean_session=False)
     client.on_connect = lambda *_: client.subscribe(user, qos=1)
     client.on_message = lambda *_: received()
@@ -54,7 +53,9 @@ async def main(protocol, seconds, directory, *hosts):
             await asyncio.sleep(PAUSE)
     arrivals = [[] for _ in hosts]
     connect = {"xmpp": xmpp, "mqtt": mqtt}[protocol]
-    senders = [await connect(host, f"independent{n}", lambda n=n: arrivals[n].append(time.monotonic())) for n, host in enumerate(hosts)]
+    logins = [connect(host, f"independent{n}", lambda n=n: arrivals[n].append(time.monotonic())) for n, host in enumerate(hosts)]
+    # A later start would miss the fault.
+    senders = await asyncio.wait_for(asyncio.gather(*logins), 7)
     end = time.monotonic() + float(seconds)
     while time.monotonic() < end:
         for n, send in enumerate(senders):

@@ -107,10 +107,10 @@ def independent_sessions_scenario(system, out):
     if system == "mosquitto":
         hosts, fault = ["n1", "n1"], {"freeze": "all"}
         scenario["system"]["env"] = {"CONFIG": "listener 1883"}
-    client = shlex.join([sys.executable, str(HERE / "independent_sessions.py"), SESSIONS[system], "12", str(directory), *hosts])
+    client = shlex.join([sys.executable, str(HERE / "independent_sessions.py"), SESSIONS[system], "16", str(directory), *hosts])
     scenario["system"] |= {"driver_network": "nodes", "driver": ["sh", "-c", f"{client} & exec firedrill-driver {SESSIONS[system]}"]}
     wait = ["sh", "-c", 'touch "$0/go"; until [ -e "$0/independent.json" ]; do sleep 0.5; done', str(directory)]
-    steps = [{"at": "0s", "exec": {"on": {"node": "n1"}, "command": wait}}, {"at": "5s", **fault, "heal_after": "2500ms"}]
+    steps = [{"at": "0s", "exec": {"on": {"node": "n1"}, "command": wait}}, {"at": "8s", **fault, "heal_after": "2500ms"}]
     return scenario | {"name": f"{system}-independent", "steps": steps}
 
 

@@ -78,8 +78,9 @@ impl<T> ClientBroadcast<T> {
 
     /// Acknowledges a change for one device, with whether it was and is now affected.
     pub(crate) fn acknowledged(&self, was: bool, is: bool) {
-        self.counts.send_modify(|counts| counts.acknowledged += 1);
+        // The last acknowledgement ends the wait, so the other count must be complete by then.
         self.update_affected(was, is);
+        self.counts.send_modify(|counts| counts.acknowledged += 1);
     }
 
     /// Updates the count of affected devices without acknowledging a change.

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class, Delivery, DeviceEvent, HarnessKind, History, Input, Name, Outcome, Phase, SessionChange, SystemView,
+        Class, Delivery, DeviceEvent, HarnessKind, History, Input, Name, Outcome, Phase, SessionChange, SystemDrained,
+        SystemView,
     },
 };
 
@@ -112,7 +113,9 @@ fn check_drained(history: &History, system: &SystemView, current: usize, tally: 
         return;
     };
     let timeout = history.harness.iter().find(|e| e.kind == HarnessKind::NotDrained);
-    let Some(timeout) = timeout else { return };
+    let Some(timeout) = timeout.filter(|_| system.events::<SystemDrained>().next().is_none()) else {
+        return;
+    };
     tally.add_assertions(1);
     let mut pending: Box<dyn Iterator<Item = Delivery<'_>>> = match has_sessions {
         // They log in again after the drain, which may release what the system held back.
@@ -143,14 +146,11 @@ fn check_drained(history: &History, system: &SystemView, current: usize, tally: 
             .inconclusive(|| format!("the drain timed out at {at}, perhaps because a session had not reconnected"));
     }
     let behind = system.devices.len() - current;
-    // With several systems, the drain timeout may belong to another one.
-    if behind > 0 || history.systems.len() == 1 {
-        tally.inconclusive(|| {
-            format!(
-                "the drain timed out at {} with no known pending deliveries, but {behind} devices had not been \
-                 reported up to date",
-                describe::timestamp(timeout.at)
-            )
-        });
-    }
+    tally.inconclusive(|| {
+        format!(
+            "the drain timed out at {} with no known pending deliveries, but {behind} devices had not been \
+             reported up to date",
+            describe::timestamp(timeout.at)
+        )
+    });
 }

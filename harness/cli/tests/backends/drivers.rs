@@ -116,6 +116,8 @@ pub(super) fn each_shard_is_a_target_and_has_a_probe() {
     };
     let run = sharded("sharded", 1).expect(7, &["on shard:1 succeeded"]);
     assert_eq!(run.json["faults"][0]["targets"], json!(["n2"]));
+    let unprobed = scenario("sharded", json!([])).system(json!({ "shards": 2 }));
+    unprobed.expect(3, &["could get no traffic"]);
     sharded("sharded", 2).expect(3, &["no shard 2"]);
     sharded("correct", 1).expect(5, &["does not support `shards`"]);
 }

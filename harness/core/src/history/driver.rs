@@ -62,5 +62,25 @@ impl CustomEvent for ConsumerDrained {
     }
 }
 
+/// The drain timed out, but not because of this system. What it still lacks is loss that its guarantee allows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SystemDrained {
+    /// The system.
+    pub system: String,
+    /// The drain's deadline.
+    pub at: Nanos,
+}
+
+impl CustomEvent for SystemDrained {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
+crate::register_payload!(SystemDrained as CustomEvent, "system_drained");
 crate::register_payload!(DriverDelay as CustomEvent, "driver_delay");
 crate::register_payload!(ConsumerDrained as CustomEvent, "consumer_drained");

@@ -62,7 +62,7 @@ pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };
 pub use deliveries::{Arrival, Delivery, Device, Stream};
-pub use driver::{CONSUMER, ConsumerDrained, DriverDelay};
+pub use driver::{CONSUMER, ConsumerDrained, DriverDelay, SystemDrained};
 pub use error_code::ErrorCode;
 pub use event::*;
 pub use extension::{HistoryExtension, RegisteredExtension, is_application_error};

@@ -125,6 +125,7 @@ impl Deployment {
             streams: context.streams,
         })
         .with_lease(lease_of(plan));
+        let calls_per_poll = system.driver().map_or(1, |driver| driver.shards());
         Ok(Self {
             name: spec.name.clone(),
             system,
@@ -133,7 +134,9 @@ impl Deployment {
             workload: Box::new(NoopWorkload(context.clock)),
             shares: Vec::new(),
             number,
-            status_interval: plan.status_interval.map_or(POLL_INTERVAL, Duration::from),
+            status_interval: plan
+                .status_interval
+                .map_or(POLL_INTERVAL * calls_per_poll, Duration::from),
             context,
             statuses: StatusCache::default(),
             starting: JoinSet::new(),

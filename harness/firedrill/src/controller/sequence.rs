@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
-    history::{HarnessKind, Phase},
+    history::{Event, HarnessEvent, HarnessKind, Phase, SystemDrained},
 };
 use firedrill_recovery::{Measurement, RUN, Row};
 use firedrill_workload::{WorkloadError, steady};
+use futures_util::future::join_all;
 
 use super::{analysis::RecoveryQuery, deployment::Deployment, error::Halt, run::Run, steps::StepRunner};
 
@@ -240,23 +241,33 @@ impl Run {
             .await?;
         let timeout = self.plan.drain_timeout.get();
         let deadline = self.clock.now().plus(timeout);
-        for index in 0..self.deployments.len() {
-            loop {
-                let remaining = deadline.since(self.clock.now());
-                let slice = self.deployments[index].workload.drain(remaining.min(DRAIN_SLICE));
-                let drained = self.channels.unless_stopped(async { Ok(slice.await) }).await?;
-                self.publish_progress();
-                if drained {
-                    break;
-                }
-                if self.clock.now() >= deadline {
-                    let pending = self.deployments[index].workload.pending();
-                    let text =
-                        format!("{pending} deliveries were still pending {timeout:?} after the workload stopped");
-                    self.note(HarnessKind::NotDrained, text);
-                    break;
-                }
+        // A slice can end late, which must not take time from another system or give it more.
+        let slice = if self.deployments.len() == 1 {
+            DRAIN_SLICE
+        } else {
+            timeout
+        };
+        let drained = loop {
+            let slice = deadline.since(self.clock.now()).min(slice);
+            let all = join_all(self.deployments.iter_mut().map(|it| it.workload.drain(slice)));
+            let drained = self.channels.unless_stopped(async { Ok(all.await) }).await?;
+            self.publish_progress();
+            if !drained.contains(&false) {
+                return Ok(());
+            } else if self.clock.now() >= deadline {
+                break drained;
             }
+        };
+        for (deployment, is_drained) in self.deployments.iter().zip(drained) {
+            let (system, pending) = (deployment.name.clone(), deployment.workload.pending());
+            self.recorder.record(match is_drained {
+                true => Event::custom(SystemDrained { system, at: deadline }),
+                false => Event::Harness(HarnessEvent {
+                    at: deadline,
+                    kind: HarnessKind::NotDrained,
+                    text: format!("{pending} deliveries were still pending {timeout:?} after the workload stopped"),
+                }),
+            });
         }
         Ok(())
     }

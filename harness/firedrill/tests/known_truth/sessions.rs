@@ -303,19 +303,20 @@ register_system!(
         loads: &[Class::Send],
         build: |spec, _, _| Ok(Box::new(InMemory(
             spec.kind.settings().expect("the plan has them"),
-            Topology::default()
+            Topology::default(),
+            spec.name.clone()
         ))),
         describe: |_| String::new(),
         node_main: None,
     }
 );
 
-struct InMemory(Settings, Topology);
+struct InMemory(Settings, Topology, String);
 
 #[async_trait]
 impl System for InMemory {
     fn name(&self) -> &str {
-        "main"
+        &self.2
     }
 
     fn kind(&self) -> &'static str {
@@ -392,7 +393,7 @@ impl FaultKind for Crash {
 }
 
 fn broker_of(context: &FaultContext) -> Arc<Broker> {
-    let InMemory(settings, _) = context.system().downcast_ref().unwrap();
+    let InMemory(settings, ..) = context.system().downcast_ref().unwrap();
     Arc::clone(&lock(&BROKERS)[&settings.name])
 }
 
@@ -469,17 +470,21 @@ impl Case {
              steps: [{{ at: 7s, {step} }}]\nsettle: {{ stable_for: 2s, timeout: 15s }}\ndrain_timeout: {drain_timeout_s}s\n\
              expect: {{ slo: ['deliver.lost <= {lost_max}'] }}\n"
         );
-        let controller = Controller::new();
-        let started = controller.start(StartRequest {
-            yaml,
-            backend: "memory".to_owned(),
-            dir: Some(dir.path().join("run")),
-            ..StartRequest::default()
-        });
-        let id = started.unwrap_or_else(|error| panic!("{error}")).id;
-        let outcome = controller.feed(&id).unwrap().outcome().await;
+        let outcome = run_scenario(yaml, dir.path()).await;
         (outcome, lock(&BROKERS).remove(&name).unwrap())
     }
+}
+
+async fn run_scenario(yaml: String, dir: &Path) -> RunOutcome {
+    let controller = Controller::new();
+    let started = controller.start(StartRequest {
+        yaml,
+        backend: "memory".to_owned(),
+        dir: Some(dir.join("run")),
+        ..StartRequest::default()
+    });
+    let id = started.unwrap_or_else(|error| panic!("{error}")).id;
+    controller.feed(&id).unwrap().outcome().await
 }
 
 /// One user on each node sends probes.
@@ -638,20 +643,40 @@ async fn allowed_loss_passes_with_a_short_drain() {
 }
 
 #[tokio::test]
-async fn message_that_arrives_after_the_drain_timeout_does_not_pass() {
-    for (drain_timeout_s, passes) in [(1, false), (3, true)] {
+async fn message_that_arrives_after_the_drain_timeout_violates_liveness() {
+    for (drain_timeout_s, is_late) in [(1, true), (3, false)] {
         let case = Case {
             lost_max: Some(0),
             drain_timeout_s,
             ..Case::new(Bug::Trickles, DIRECT, PAUSE)
         };
         let (outcome, _) = case.run(1).await;
-        assert_eq!(
-            exit(&outcome) == Exit::Pass,
-            passes,
-            "{drain_timeout_s} s: {:?}",
-            outcome.reasons
-        );
+        let is_named = outcome.reasons.iter().any(|it| it.contains("liveness is violated"));
+        assert_eq!(is_named, is_late, "{drain_timeout_s} s: {:?}", outcome.reasons);
+    }
+}
+
+#[tokio::test]
+async fn each_system_is_judged_by_its_own_drain() {
+    for (bug, allows_loss) in [(Bug::ForgetsOffline, true), (Bug::Trickles, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let system = |name: &str, bug: Bug, allows_loss: bool| {
+            json!({
+                "kind": "known_sessions", "nodes": 3, "name": dir.path().join(name), "bug": bug,
+                "from_start": false, "allows_loss": allows_loss, "order": "any",
+            })
+        };
+        let load = ["a", "b"].map(|it| json!({ "system": it, "send": { "users": 8 }, "rate": "30/s" }));
+        let step = |it| json!({ "system": it, "at": "7s", "disconnect": { "share": 0.5 }, "heal_after": "2s" });
+        let scenario = json!({
+            "version": 2, "name": "two", "description": "Two brokers.", "load": load, "steps": [step("a"), step("b")],
+            "systems": { "a": system("a", Bug::ForgetsOffline, true), "b": system("b", bug, allows_loss) },
+            "steady_state": { "for": "2s", "timeout": "6s", "require": ["send.success >= 99%"] },
+            "settle": { "stable_for": "2s", "timeout": "8s" }, "drain_timeout": "1s",
+        });
+        let reasons = run_scenario(scenario.to_string(), dir.path()).await.reasons.join("; ");
+        let blamed = ["a", "b"].map(|it| reasons.contains(&format!("liveness is violated: {it}:")));
+        assert_eq!(blamed, [false, !allows_loss], "{reasons}");
     }
 }
 

@@ -298,6 +298,12 @@ impl Driver {
         self.features.reports_status
     }
 
+    /// Returns the number of replica groups. The status of each takes a call.
+    #[must_use]
+    pub fn shards(&self) -> u32 {
+        self.shards.unwrap_or(1)
+    }
+
     /// Ends the driver's process.
     pub fn stop(&self) {
         lock(&self.state.process).take();
@@ -375,11 +381,14 @@ impl Driver {
                 .get_replica_status(GetReplicaStatusRequest { node, shard })
                 .await
         };
-        let answers = join_all((0..self.shards.unwrap_or(1)).map(ask)).await;
+        let answers = join_all((0..self.shards()).map(ask)).await;
+        let has_answered = answers.iter().any(Result::is_ok);
         let (mut all, mut delay_ms) = (NodeStatus::default(), 0);
         for (group, status) in groups(self.shards).into_iter().zip(answers) {
             let unavailable = |status: &Status| self.state.expect_unavailable("GetReplicaStatus", status);
-            let status = status.inspect_err(unavailable).ok()?.into_inner();
+            let Ok(status) = status.inspect_err(unavailable).map(tonic::Response::into_inner) else {
+                continue;
+            };
             if status.role() == Role::Unspecified {
                 self.state.fail(&format!("reported {node} without a valid `role`"));
                 return None;
@@ -396,7 +405,7 @@ impl Driver {
         if delay_ms > 0 {
             all.gauges.insert(STATUS_DELAY_GAUGE.to_owned(), delay_ms.into());
         }
-        Some(all)
+        has_answered.then_some(all)
     }
 }
 

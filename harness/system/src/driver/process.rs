@@ -127,6 +127,14 @@ pub fn output_tail(log: &Path) -> String {
         file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(TAIL_BYTES)))?;
         file.take(TAIL_BYTES).read_to_end(&mut tail)
     });
+    // The rest of a password in a cut line could no longer be recognised.
+    if tail.len() as u64 == TAIL_BYTES {
+        tail = tail
+            .splitn(2, |byte| *byte == b'\n')
+            .nth(1)
+            .unwrap_or_default()
+            .to_vec();
+    }
     match read {
         Ok(1..) => format!("\nits output ends with:\n{}", String::from_utf8_lossy(&tail).trim_end()),
         Ok(0) | Err(_) => String::new(),

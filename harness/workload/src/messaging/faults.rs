@@ -46,13 +46,17 @@ impl ClientFaults {
         }
     }
 
+    /// Returns a new pause or disconnect that selects the device, and acknowledges the others.
+    pub(super) fn holding(&mut self) -> Option<ClientFault> {
+        let pause = self.must_pause().then_some(ClientFault::Pause);
+        pause.or_else(|| self.must_disconnect().then_some(ClientFault::Disconnect))
+    }
+
     /// Waits for a fault that selects the device, and acknowledges the others. Can be cancelled.
     pub async fn next(&mut self) -> ClientFault {
         loop {
-            if self.must_pause() {
-                return ClientFault::Pause;
-            } else if self.must_disconnect() {
-                return ClientFault::Disconnect;
+            if let Some(fault) = self.holding() {
+                return fault;
             }
             // These cannot fail, because the engine owns the senders.
             tokio::select! {

@@ -122,6 +122,11 @@ impl Drop for Connected {
 impl Session {
     /// Makes one attempt to connect, follows the connection to its end, and waits until the next attempt is due.
     async fn step(&mut self) -> ControlFlow<()> {
+        while let Some(fault) = self.faults.as_mut().and_then(ClientFaults::holding) {
+            if let Some(ended) = self.apply(fault).await {
+                self.recover(&ended).await?;
+            }
+        }
         let ended = match self.device.connect().await {
             Ok(change) => self.follow(change).await,
             Err(failure) => {

@@ -58,6 +58,14 @@ pub(super) fn loads(scenario: &Scenario, own_client: bool, findings: &mut Findin
         findings.check(!is_spread || load.send.is_some(), &path, || {
             "with a `driver`, generator pods hold sessions; use a `send` load, or remove `generators`".to_owned()
         });
+        let is_sharded = system.and_then(|it| it.command()?.shards) > Some(1);
+        let probes_shards = |it: &LoadEntry| {
+            it.probe.is_some() && it.request.is_none() && system_of(scenario, it) == system_of(scenario, load)
+        };
+        findings.check(!is_sharded || scenario.load.iter().any(probes_shards), &path, || {
+            "some of the `shards` could get no traffic; give a `put` or `send` load a probe, such as `probe: 20/s`"
+                .to_owned()
+        });
         one_probe(scenario, i, &path, findings);
     }
     operation_settings(scenario, findings);
