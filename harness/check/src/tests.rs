@@ -15,7 +15,7 @@ use firedrill_core::{
     base::Nanos,
     history::{
         Class, Delivered, Event, FaultChange, HarnessEvent, HarnessKind, History, HistoryBuilder, LOST_REASON_GAP,
-        Observed, Outcome, Phase, ProcessChange, ProcessEvent, ReadBack, SessionChange, Subject,
+        Observed, Outcome, Phase, ProcessChange, ProcessEvent, ReadBack, SessionChange, Subject, SystemDrained,
         build::{self, connected, current},
         fixture::{Fixture, apply_mutations, delivered_mut, each, fault_mut, op_mut, read_mut, script, set_backlog},
         synthetic::{Effect, OutageSpec, Script},
@@ -839,14 +839,10 @@ fn drain_timeout_may_belong_to_another_system() {
     events.extend(ends);
     not_drained(&mut events);
     assert_eq!(findings(&script, events.clone())["liveness"].verdict, Verdict::Unknown);
-    let other = Event::Process(ProcessEvent {
-        at: Nanos(0),
-        system: "other".to_owned(),
-        node: "n1".to_owned(),
-        pid: 8,
-        change: ProcessChange::Started,
-    });
-    events.push(other);
+    events.push(Event::custom(SystemDrained {
+        system: "main".to_owned(),
+        at: Nanos::from_millis(15_000),
+    }));
     assert_eq!(findings(&script, events)["liveness"].verdict, Verdict::Pass);
 }
 
