@@ -62,8 +62,8 @@ def figure(run, metric):
 
 
 def sessions_back(run):
-    rows = [row for row in run["recovery"] if row["class"] == "deliver" and row.get("sessions_back_ms") is not None]
-    figures = [(row["sessions_back_ms"], row["bounds_ms"].get("sessions_back_ms") or 0) for row in rows]
+    rows = [row for row in run["recovery"] if row["class"] == "deliver" and row.get("sessions_back_after_heal_ms") is not None]
+    figures = [(row["sessions_back_after_heal_ms"], row["bounds_ms"].get("sessions_back_after_heal_ms") or 0) for row in rows]
     return max(figures, key=lambda it: float("inf") if isinstance(it[0], str) else it[0], default=(None, 0))
 
 
@@ -102,8 +102,6 @@ def verdict(run):
 
 
 def columns(cell, runs, repeated):
-    if not runs:
-        return ["–", "–", "–", "not run"]
     verdicts = "; ".join(counted(map(verdict, runs))) + (f" (after {repeated} inconclusive)" if repeated else "")
     valid = [run for run in runs if run["exit_code"] != 5]
     gaps = times([figure(run, "worst_gap_ms") for run in valid])
@@ -119,7 +117,7 @@ def page(cells, systems, out, previous):
     for section, introduction in SECTIONS.items():
         head = ["firedrill's gap (s)", "Its gap (s)", "Agree", "Verdicts"] if section == "independent" else COLUMNS
         head = ["System", "Scenario", *head, *["Sessions back (s)"] * (section == "sessions")]
-        rows = [head, ["---"] * len(head)]
+        rows, not_run = [head, ["---"] * len(head)], []
         chosen = [cell for cell in cells if cell.section == section]
         for cell in sorted(chosen, key=lambda cell: list(systems).index(cell.system)):
             directories = sorted((out / cell.name).glob("*/"))
@@ -130,7 +128,11 @@ def page(cells, systems, out, previous):
             what = cell.what
             if section == "faults" and what in systems[cell.system][1]:
                 what += f" for {systems[cell.system][1][what]} s"
-            kept = not runs and re.search(rf"^\| ({cell.system} [\d. ]*\| {what} \| .*) \|$", previous, re.MULTILINE)
+            kept = not runs and re.search(rf"^\| ({cell.system} [\d. ]+\| {what} \| .*) \|$", previous, re.MULTILINE)
+            if not runs and not kept:
+                not_run.append(cell.name.removesuffix("-loss-pair"))
+                continue
             rows.append([kept[1]] if kept else [f"{cell.system} {versions}".strip(), what, *columns(cell, runs, repeated)])
         lines += [f"## {introduction}", "", *(f"| {' | '.join(row)} |" for row in rows), ""]
+        lines += [f"Not run: {', '.join(not_run)}.", ""] * bool(not_run)
     return "\n".join([INTRODUCTION.format(jobs=jobs), *lines])
