@@ -18,5 +18,6 @@ steps:
   - at: 95s
     exec: { on: all, command: [sh, -ec, "ejabberdctl list_cluster >members; cat members; [ $(wc -l <members) = 3 ]"] }
 expect:
-  # For 48 s, two thirds of the 150 messages a second go to a user on another node. Many end in the offline stores of n2 and n3.
-  slo: ["deliver.lost < 5000"]
+  # For 48 s, two thirds of the load and all three probes, or 217 messages a second, go to a user on another node. Many end in the
+  # offline stores of n2 and n3.
+  slo: ["deliver.lost < 10400"]
