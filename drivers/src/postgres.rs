@@ -390,7 +390,7 @@ mod tests {
         let create = format!("SET synchronous_commit = local; {CREATE}");
         admin.client.batch_execute(&create).await.unwrap();
 
-        let driver = Postgres::new(Vec::new());
+        let driver = Postgres::new(Vec::new(), 0);
         // The second attempt finds the row of the first, and must wait for the standby too.
         for attempt in 1..=2 {
             let cancel = eventually(async || {

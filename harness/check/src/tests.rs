@@ -15,7 +15,7 @@ use firedrill_core::{
     base::Nanos,
     history::{
         Class, Delivered, Event, FaultChange, HarnessEvent, HarnessKind, History, HistoryBuilder, LOST_REASON_GAP,
-        Observed, Outcome, Phase, ProcessChange, ProcessEvent, ReadBack, SessionChange, Subject, SystemDrained,
+        Observed, Outcome, Phase, ProcessChange, ReadBack, SessionChange, Subject, SystemDrained,
         build::{self, connected, current},
         fixture::{Fixture, apply_mutations, delivered_mut, each, fault_mut, op_mut, read_mut, script, set_backlog},
         synthetic::{Effect, OutageSpec, Script},
