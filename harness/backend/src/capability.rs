@@ -33,6 +33,8 @@ impl Capability {
     pub const FUSE_DISK: Self = Self("fuse_disk");
     /// The backend can shift a node's wall clock.
     pub const WALL_CLOCK: Self = Self("wall_clock");
+    /// The backend can serve the nodes' names over DNS.
+    pub const DNS: Self = Self("dns");
     /// Nodes are pods, which Kubernetes can evict, update and scale.
     pub const PODS: Self = Self("pods");
 

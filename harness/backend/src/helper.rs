@@ -58,13 +58,13 @@ impl Helper {
     pub(crate) fn spawn(&self, configure: impl FnOnce(&mut Command)) -> io::Result<(Child, Channel)> {
         // Without a reference, the linker may omit the object file that holds the hook.
         std::hint::black_box(self.hook);
-        let (ours, theirs) = Socket::pair(Domain::UNIX, Type::SEQPACKET, None)?;
+        let (ours, theirs) = Channel::pair()?;
         let mut command = Command::new("/proc/self/exe");
         // If the hook did not run, `main` rejects the argument instead of doing its usual work.
         command.arg0(self.name).arg("--firedrill-helper");
         command.env(HELPER, self.name).process_group(0);
-        configure(command.stdin(OwnedFd::from(theirs)));
-        Ok((command.spawn()?, Channel(ours)))
+        configure(command.stdin(OwnedFd::from(theirs.0)));
+        Ok((command.spawn()?, ours))
     }
 }
 
@@ -86,6 +86,10 @@ pub(crate) fn run_if_selected(name: &str, main: fn(&Channel) -> io::Result<()>) 
 pub(crate) struct Channel(Socket);
 
 impl Channel {
+    pub(crate) fn pair() -> io::Result<(Self, Self)> {
+        Socket::pair(Domain::UNIX, Type::SEQPACKET, None).map(|(a, b)| (Self(a), Self(b)))
+    }
+
     pub(crate) fn try_clone(&self) -> io::Result<Self> {
         self.0.try_clone().map(Self)
     }

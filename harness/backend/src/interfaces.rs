@@ -3,6 +3,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::SystemTime,
 };
 
 use async_trait::async_trait;
@@ -71,12 +72,20 @@ pub trait Limits: Send + Sync {
 }
 
 /// Gives nodes FUSE disks.
+#[async_trait]
 pub trait FuseDisks: Send + Sync {
     /// Returns the faults of a node's FUSE disk. They persist across restarts and power losses.
     ///
     /// # Errors
     /// Fails if the node was never started with such a disk.
     fn disk_faults(&self, node: &str) -> Result<Arc<DiskFaults>, BackendError>;
+
+    /// Writes back and unmounts the disk of a stopped node, until its next start. Returns the directory that holds its
+    /// files, and when the node first became ready.
+    ///
+    /// # Errors
+    /// Fails if the node is running or has no mounted disk.
+    async fn detach(&self, node: &str) -> Result<(PathBuf, SystemTime), BackendError>;
 }
 
 /// Lists the processes of nodes.

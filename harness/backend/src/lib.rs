@@ -10,6 +10,7 @@ mod config;
 mod connect;
 pub mod direct_links;
 pub mod disk;
+pub mod dns;
 #[cfg(feature = "docker")]
 pub mod docker;
 mod exec;
@@ -242,6 +243,11 @@ pub trait Backend: Send + Sync {
     /// Returns its [`WallClocks`].
     fn wall_clocks(&self) -> Result<&dyn WallClocks, BackendError> {
         Err(lacks(self.name(), "cannot shift the clocks of nodes"))
+    }
+
+    /// Returns its [`NameServer`](dns::NameServer).
+    fn name_server(&self) -> Result<&dns::NameServer, BackendError> {
+        Err(lacks(self.name(), "has no name server"))
     }
 
     /// Returns its [`Orchestrator`].

@@ -55,6 +55,6 @@ pub use pod::*;
 pub use process::*;
 pub use registry::{FaultSpec, RegisteredFault, all, find};
 pub use resolve::ResolveContext;
-pub use spec::{FaultGroup, FaultKind, FaultKindInfo};
+pub use spec::{FaultGroup, FaultKind, FaultKindInfo, Impact, Variant};
 pub use spec_error::SpecError;
 pub use toggle::Toggle;

@@ -17,7 +17,7 @@ pub use crate::{
     nodes::HealError,
     register_fault,
     resolve::ResolveContext,
-    spec::{FaultGroup, FaultKind, FaultKindInfo},
+    spec::{FaultGroup, FaultKind, FaultKindInfo, Impact, Variant},
     spec_error::SpecError,
     toggle::Toggle,
 };

@@ -17,7 +17,7 @@ use crate::{
     injector::ResolvedFault,
     operation::ProcedureStep,
     resolve::ResolveContext,
-    spec::{FaultKind, FaultKindInfo},
+    spec::{FaultKind, FaultKindInfo, Variant},
     spec_error::SpecError,
 };
 
@@ -33,6 +33,8 @@ macro_rules! register_fault {
 #[derive(Clone, Copy, Debug)]
 pub struct RegisteredFault {
     info: FaultKindInfo,
+    /// See [`FaultKind::VARIANTS`].
+    pub variants: &'static [Variant],
     parse: fn(&Value) -> Result<FaultSpec, SettingsError>,
     schema: fn(&mut SchemaGenerator) -> Schema,
 }
@@ -45,6 +47,7 @@ impl RegisteredFault {
     pub const fn of<K: FaultKind>() -> Self {
         Self {
             info: K::INFO,
+            variants: K::VARIANTS,
             parse: |value| parse_settings::<K>(value).map(FaultSpec::from),
             schema: SchemaGenerator::subschema_for::<K>,
         }

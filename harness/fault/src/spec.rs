@@ -75,6 +75,49 @@ pub struct FaultKindInfo {
     pub heals: bool,
 }
 
+/// What a fault does to its nodes. It decides which limit of a fault model applies, and what can overlap it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impact {
+    /// They stop running.
+    Down,
+    /// They stop, and lose their unsynced writes.
+    PowerLoss,
+    /// They stop, and lose all data.
+    DiskLoss,
+    /// Their disks fail calls or return damaged data, and they may stop.
+    Corruption,
+    /// They keep running, but cannot all reach each other.
+    Partition,
+    /// They keep running and reaching each other.
+    Degradation,
+    /// An operator changes the system, one node at a time.
+    Migration,
+}
+
+/// A form of a fault that `firedrill explore` can draw.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Variant {
+    /// What it does.
+    pub impact: Impact,
+    /// How early and often it is drawn: 1 if it rarely does harm, up to 8.
+    pub weight: u32,
+    /// The parameters in YAML. `$node` stands for a target of one node, `$nodes` for any target, and `$spare` for a
+    /// spare's name. The search skips a variant that a system does not accept.
+    pub parameters: &'static str,
+}
+
+impl Impact {
+    /// Defines a variant with this impact.
+    #[must_use]
+    pub const fn variant(self, weight: u32, parameters: &'static str) -> Variant {
+        Variant {
+            impact: self,
+            weight,
+            parameters,
+        }
+    }
+}
+
 /// A kind of fault, implemented by the type that holds its scenario parameters.
 ///
 /// Register it with [`register_fault!`](crate::register_fault).
@@ -84,6 +127,9 @@ pub trait FaultKind: Debug + Serialize + DeserializeOwned + JsonSchema + Send + 
 
     /// What reports call it, such as `network partition`. Defaults to its name.
     const LABEL: Option<&'static str> = None;
+
+    /// The forms in which a search draws it. By default it is not drawn.
+    const VARIANTS: &'static [Variant] = &[];
 
     /// Validates the parameters before the run. The targets have already been validated.
     ///

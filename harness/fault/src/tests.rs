@@ -32,6 +32,10 @@ fn fault_kinds_have_unique_names_and_valid_examples() {
         assert!(names.insert(info.name), "{} twice", info.name);
         let spec = parse(info.example);
         assert_eq!(spec.kind(), info.name);
+        for variant in info.variants {
+            let parameters = variant.parameters.replace("$nodes", "all").replace("$node", "leader");
+            parse(&format!("{}: {parameters}", info.name));
+        }
         assert_eq!(spec.check(&topology()), Ok(()), "{}", info.name);
         assert!(!info.summary.is_empty() && !info.evidence.is_empty());
         assert!(!spec.needs().is_empty(), "{} requires no capability", info.name);
@@ -67,6 +71,8 @@ fn capabilities_depend_on_targets_and_planes() {
 fn invalid_faults_are_rejected_with_a_remedy() {
     for (yaml, expected) in [
         ("partition: {}", "exactly one of"),
+        ("partition: { ring: true }", "needs 4 nodes"),
+        ("partition: { ring: true, bridge: leader }", "remove the other keys"),
         (
             "partition: { all_nodes: true, groups: [minority, all] }",
             "exactly one of",
@@ -293,4 +299,39 @@ fn removing_placement_member_suggests_spares() {
 fn flap_duration_spans_all_bursts() {
     let flap = parse("flap: { partition: { all_nodes: true }, on: 4s, off: 3s, times: 5 }");
     assert_eq!(flap.duration(), Some(std::time::Duration::from_secs(32)));
+}
+
+#[test]
+fn bridge_and_ring_leave_each_node_a_majority() {
+    let topology = Topology {
+        nodes: testing::in_zones(&["n1", "n2", "n3", "n4", "n5"].map(|it| (it, ""))),
+        ..Topology::default()
+    };
+    let names = || topology.nodes.iter().map(|it| &it.name);
+    let links = names().flat_map(|a| {
+        names()
+            .filter(move |b| a != *b)
+            .map(move |b| firedrill_backend::LinkId::between(a, b))
+    });
+    let links = &Vec::from_iter(links);
+    for (shape, expected) in [("bridge: { node: n3 }", [2, 2, 0, 2, 2]), ("ring: true", [2; 5])] {
+        let rng = &mut firedrill_core::base::RngStreams::new(1).stream("test");
+        let mut context = ResolveContext {
+            id: "1",
+            topology: &topology,
+            statuses: &[].into(),
+            running: &[].into(),
+            links,
+            rng,
+        };
+        let cut = parse(&format!("partition: {{ {shape} }}"))
+            .resolve(&mut context)
+            .unwrap()
+            .footprint
+            .targets;
+        assert_eq!(
+            Vec::from_iter(names().map(|name| cut.iter().filter(|it| it.starts_with(name)).count())),
+            expected
+        );
+    }
 }

@@ -6,6 +6,10 @@ use super::holes::Holes;
 
 /// Appends are merged into pieces of at most this size.
 const PIECE_MAX: usize = 1 << 20;
+/// The unit in which Linux tracks dirty data.
+pub(super) const PAGE: u64 = 4096;
+/// Beyond this many, the pages of a failed fsync are evicted from the cache.
+const UNWRITTEN_MAX: usize = 1 << 14;
 /// Buffer for writing zeros.
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
@@ -23,6 +27,8 @@ pub(super) struct Content {
     pieces: BTreeMap<u64, Piece>,
     /// Bytes stored in `pieces`.
     dirty_bytes: u64,
+    /// Pages that a failed fsync has marked clean, by offset. No piece overlaps them.
+    unwritten: BTreeMap<u64, Vec<u8>>,
     /// Those made since the disk was mounted.
     pub(super) holes: Holes,
 }
@@ -89,7 +95,7 @@ impl Content {
 
     /// Returns whether a power loss would change the file.
     pub(super) fn is_unsynced(&self) -> bool {
-        !self.pieces.is_empty() || self.base != self.durable || self.len != self.durable
+        !self.pieces.is_empty() || !self.unwritten.is_empty() || self.base != self.durable || self.len != self.durable
     }
 
     /// Reads up to `size` bytes at offset `at`.
@@ -103,6 +109,13 @@ impl Content {
         if at < visible_end {
             let backing = backing.ok_or_else(|| io::Error::other("the backing file is missing"))?;
             backing.read_exact_at(&mut out[..index(visible_end - at)], at)?;
+        }
+        for (from, page) in self.unwritten.range(at - at % PAGE..end) {
+            let visible = page.iter().skip(index(at.saturating_sub(*from)));
+            out[index(from.saturating_sub(at))..]
+                .iter_mut()
+                .zip(visible)
+                .for_each(|(into, byte)| *into = *byte);
         }
         let first = self.pieces.range(..=at).next_back().map_or(at, |(from, _)| *from);
         for (from, piece) in self.pieces.range(first..end) {
@@ -125,6 +138,7 @@ impl Content {
             return;
         }
         let end = at + data.len() as u64;
+        self.mark_dirty(at, end);
         if !self.write_into_one(at, data) {
             self.carve(at, end);
             self.put(at, Piece::Bytes(data.to_vec()));
@@ -158,6 +172,7 @@ impl Content {
     /// Sets the length to `len`.
     pub(super) fn truncate(&mut self, len: u64) {
         if len < self.len {
+            self.mark_dirty(len, self.len);
             self.carve(len, self.len);
             self.base = self.base.min(len);
             self.holes.shrink(len);
@@ -177,6 +192,7 @@ impl Content {
         if from >= to {
             return;
         }
+        self.mark_dirty(from, to);
         self.carve(from, to);
         let visible_end = to.min(self.base);
         if from < visible_end {
@@ -205,9 +221,38 @@ impl Content {
         backing.set_len(self.len)?;
         *self = Self {
             holes: std::mem::take(&mut self.holes),
+            unwritten: std::mem::take(&mut self.unwritten),
             ..Self::of_len(self.len)
         };
         Ok(())
+    }
+
+    /// Marks the dirty pages clean without writing them, as Linux does after an I/O error (Rebello et al., Can
+    /// Applications Recover from fsync Failures?, 2020).
+    pub(super) fn fail_flush(&mut self, backing: Option<&File>) -> io::Result<()> {
+        let written = self.pieces.iter().filter(|(_, piece)| piece.dirty_bytes() > 0);
+        let mut pages = Vec::from_iter(written.flat_map(|(at, piece)| at / PAGE..(at + piece.len()).div_ceil(PAGE)));
+        pages.dedup();
+        // From the end, so that each split copies one page.
+        for at in pages.into_iter().rev().map(|page| page * PAGE) {
+            if self.unwritten.len() < UNWRITTEN_MAX {
+                self.unwritten.insert(at, self.read(at, index(PAGE), backing)?);
+            }
+            self.carve(at, at + PAGE);
+        }
+        Ok(())
+    }
+
+    /// Returns the bytes that only a failed fsync keeps from being dirty.
+    pub(super) fn unwritten_bytes(&self) -> u64 {
+        self.unwritten.values().map(|page| page.len() as u64).sum()
+    }
+
+    /// Makes the unwritten pages that `from..to` touches dirty again.
+    fn mark_dirty(&mut self, from: u64, to: u64) {
+        for (at, page) in Vec::from_iter(self.unwritten.extract_if(from - from % PAGE..to, |_, _| true)) {
+            self.put(at, Piece::Bytes(page));
+        }
     }
 
     fn put(&mut self, at: u64, piece: Piece) {

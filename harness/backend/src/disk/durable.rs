@@ -110,8 +110,65 @@ impl Volatile {
         if !self.honour_fsync {
             return Ok(None);
         }
+        self.due.remove(&ino);
         self.commit(Some(ino))?;
         self.flush(ino)
+    }
+
+    /// Handles an fsync that a fault fails.
+    pub(super) fn fail_sync(&mut self, ino: Ino) -> FsResult<()> {
+        let backing = self.backing(ino)?;
+        let Kind::File(content) = &mut self.node_mut(ino)?.kind else {
+            return Ok(());
+        };
+        let (before, result, after) = (
+            content.dirty_bytes(),
+            content.fail_flush(backing.as_deref()),
+            content.dirty_bytes(),
+        );
+        self.dirty_bytes -= before - after;
+        result.errno()
+    }
+
+    /// Returns the inodes that differ from their backing files.
+    pub(super) fn changed(&self) -> Vec<Ino> {
+        let is_changed =
+            |it: &Inode| it.attr_changed || matches!(&it.kind, Kind::File(content) if content.is_unsynced());
+        self.nodes
+            .iter()
+            .filter(|(_, it)| it.links > 0 && is_changed(it))
+            .map(|it| *it.0)
+            .collect()
+    }
+
+    /// Persists everything, even if the disk ignores fsync.
+    pub(super) fn flush_all(&mut self) -> FsResult<()> {
+        self.commit(None)?;
+        self.due.clear();
+        self.changed().into_iter().try_for_each(|ino| self.write_back(ino))
+    }
+
+    /// Writes back what has been dirty for long enough. Doing that before each request and at a power loss has the
+    /// effect of a timer.
+    pub(super) fn write_back_due(&mut self) {
+        let now = (self.now)();
+        if self.next_due.is_none_or(|due| due > now) {
+            return;
+        }
+        for (ino, _) in Vec::from_iter(self.due.extract_if(.., |_, due| *due <= now)) {
+            // The inode may be gone. After any other error it stays dirty, and its next fsync reports that.
+            let _ = self.commit(Some(ino)).and_then(|()| self.write_back(ino));
+        }
+        self.next_due = self.due.values().min().copied();
+    }
+
+    /// Flushes a file that may be closed, and then needs no descriptor.
+    fn write_back(&mut self, ino: Ino) -> FsResult<()> {
+        self.flush(ino)?;
+        let node = self.node_mut(ino)?;
+        node.backing
+            .take_if(|_| node.open == 0 && !node.durable_names.is_empty());
+        Ok(())
     }
 
     /// Writes a file's data and attributes to the backing file.

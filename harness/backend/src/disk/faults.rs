@@ -2,6 +2,9 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
+    ops::Range,
+    os::unix::fs::MetadataExt as _,
     path::PathBuf,
     sync::{Arc, Condvar, Mutex, mpsc::sync_channel},
     time::{Duration, SystemTime},
@@ -14,7 +17,7 @@ use rand_chacha::ChaCha8Rng;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{outside::OutsideFiles, volatile::wall_clock};
+use super::{damage::Damaged, outside::OutsideFiles, volatile::wall_clock};
 
 /// Maximum calls per disk that wait on a thread of their own. Further ones hold up a FUSE thread.
 pub(super) const WAITING_MAX: u16 = 512;
@@ -51,7 +54,7 @@ pub enum DiskFault {
         /// The delay of each.
         delay: Duration,
     },
-    /// Fails calls with `EIO`. They have no effect.
+    /// Fails calls with `EIO`. They have no effect, except that an fsync marks dirty pages clean.
     Error {
         /// The calls to fail.
         calls: Vec<DiskCall>,
@@ -109,6 +112,8 @@ struct State {
     /// Set by the first power loss.
     recovery: Option<RecoverySource>,
     outside: OutsideFiles,
+    /// The damage that the node has not read yet, by fault.
+    unread: BTreeMap<String, Damaged>,
 }
 
 impl State {
@@ -153,6 +158,29 @@ impl DiskFaults {
         let removed = lock(&self.state).active.remove(id);
         self.changed.notify_all();
         removed.map(|active| active.hits).unwrap_or_default()
+    }
+
+    /// Waits for the node to read what fault `id` has damaged.
+    pub fn watch(&self, id: &str, damaged: Damaged) {
+        lock(&self.state).unread.insert(id.to_owned(), damaged);
+    }
+
+    /// Returns the damage that the node has not read, by fault.
+    #[must_use]
+    pub fn unread_damage(&self) -> BTreeMap<String, Damaged> {
+        lock(&self.state).unread.clone()
+    }
+
+    pub(super) fn read_range(&self, backing: Option<&File>, read: Range<u64>) {
+        let inode = || Some(backing?.metadata().ok()?.ino());
+        lock(&self.state)
+            .unread
+            .retain(|_, it| !read.contains(&it.witness) || inode() != Some(it.inode));
+    }
+
+    /// Returns when the node first became ready.
+    pub(crate) fn first_ready(&self) -> Option<SystemTime> {
+        lock(&self.state).ready.map(|it| it.0)
     }
 
     /// Returns the writes counted so far.

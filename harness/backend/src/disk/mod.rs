@@ -11,10 +11,12 @@
 //! - O_SYNC, O_DSYNC and msync(2) arrive as fsync requests.
 //! - O_DIRECT alone persists nothing: it bypasses the page cache, not the disk's cache.
 //! - sync_file_range(2) persists nothing, as its man page warns.
-//! - sync(2) and syncfs(2) never reach a FUSE file system, so they persist nothing.
+//! - sync(2) and syncfs(2) never reach a FUSE file system, so the node's supervisor forwards them.
+//! - A file is written back once it has been dirty for the disk's write-back age.
+//! - A failed fsync marks the file's dirty pages clean: readers still see them, but no later fsync writes them.
 //! - Pages written through a shared mapping stay in the kernel until msync or munmap, and are also lost.
 //! - Locks are handled by the kernel and released when their holder exits.
-//! - A power loss discards all unsynced data. A real one may keep any part of it; torn writes are not simulated.
+//! - A power loss discards all unsynced data. A real one may keep any part of it; see `damage`.
 //! - A disk that ignores fsync reports success but persists nothing, so it reverts to its state at mount time.
 //!
 //! The harness never accesses a mounted disk by path: a process that waits for its own FUSE server cannot even be
@@ -30,6 +32,8 @@
 //! - `power`: power loss.
 //! - `outside`: data that a power loss cannot reach.
 //! - `faults`: delays, errors and a full disk.
+//! - `damage`: changes to the files of a stopped node.
+//! - `syncfs`: forwarding of sync(2) and syncfs(2).
 //! - `serve`: FUSE request handlers.
 //! - `mount`: mounting, unmounting and finding mounts.
 
@@ -39,6 +43,7 @@
 )]
 
 mod content;
+mod damage;
 mod durable;
 mod errno;
 mod faults;
@@ -73,10 +78,12 @@ mod serve {
         ))
     }
 }
+pub(crate) mod syncfs;
 #[cfg(test)]
 mod tests;
 mod volatile;
 
+pub use damage::{Damage, Damaged};
 pub use faults::{DiskCall, DiskFault, DiskFaults, DiskHits, DiskWrites, RecoverySource};
 pub use mount::{DiskSpec, FuseUnavailable, MountedDisk, available, mounted_by, unmount};
 pub(crate) use outside::OutsideFiles;

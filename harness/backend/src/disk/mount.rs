@@ -48,6 +48,8 @@ pub struct DiskSpec {
     pub backing: PathBuf,
     /// Whether fsync persists data. If false, it succeeds without effect.
     pub honour_fsync: bool,
+    /// How long data stays dirty without an fsync. It has no effect unless fsync has.
+    pub writeback: Duration,
 }
 
 /// A mounted disk. Dropping it unmounts it.
@@ -75,6 +77,9 @@ impl MountedDisk {
         fs::create_dir_all(&spec.mount)?;
         let mut volatile = Volatile::empty(spec.backing.clone(), spec.honour_fsync, super::volatile::wall_clock);
         volatile.scan()?;
+        if spec.honour_fsync {
+            volatile.writeback = spec.writeback;
+        }
         let disk = Disk::new(volatile);
         let (end, ended) = sync_channel(1);
         let session = spawn(Arc::clone(&disk), faults, &spec.mount, format!("{SOURCE}{run}"), end)?;

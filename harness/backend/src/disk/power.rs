@@ -51,7 +51,10 @@ impl Disk {
             state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
         match state.power {
-            Power::On => operation(&mut state.volatile),
+            Power::On => {
+                state.volatile.write_back_due();
+                operation(&mut state.volatile)
+            }
             Power::Failing | Power::Off => Err(Errno::EIO),
         }
     }
@@ -60,6 +63,11 @@ impl Disk {
     #[must_use]
     pub fn unsynced(&self) -> Unsynced {
         self.lock().volatile.unsynced()
+    }
+
+    /// Persists everything, as before an unmount.
+    pub(crate) fn flush(&self) -> std::io::Result<()> {
+        Ok(self.with(Volatile::flush_all)?)
     }
 
     fn set(&self, power: Power) {
@@ -84,6 +92,7 @@ impl PowerLoss {
         let lost = {
             let mut states: Vec<_> = disks.iter().map(|disk| disk.lock()).collect();
             for state in &mut states {
+                state.volatile.write_back_due();
                 state.power = Power::Failing;
             }
             states.iter().map(|state| state.volatile.unsynced()).collect()

@@ -32,6 +32,7 @@ use super::{
     inode::Kind,
     namespace::Ino,
     power::Disk,
+    syncfs::WHOLE_DISK,
     volatile::{CreateAttrs, SetAttrs, Volatile},
 };
 
@@ -39,6 +40,8 @@ use super::{
 const TTL: Duration = Duration::from_secs(3600);
 /// Maximum size of one write request.
 const WRITE_MAX: u32 = 1 << 20;
+/// The handle of a directory that was opened with [`WHOLE_DISK`].
+const WHOLE_DISK_HANDLE: FileHandle = FileHandle(0);
 /// Block size used for a file's block count.
 const BLOCK: u32 = 512;
 /// File type mask of a mode (`S_IFMT`). The next constant is `S_IFREG`.
@@ -110,12 +113,23 @@ impl Server {
         });
     }
 
-    fn sync_inode(&self, ino: INodeNo, data_only: bool, reply: ReplyEmpty) {
-        self.admit(DiskCall::Fsync, move |disk| {
-            reply_empty(
-                reply,
-                disk.and_then(|disk| sync(disk, |disk| disk.sync(ino.0), data_only)),
-            );
+    /// Syncs one inode, or else the whole disk.
+    fn sync_inode(&self, ino: Option<Ino>, data_only: bool, reply: ReplyEmpty) {
+        let disk = Arc::clone(&self.disk);
+        self.faults.admit(DiskCall::Fsync, move |admitted| {
+            let operation = |disk: &mut Volatile| match (admitted, ino) {
+                (Ok(()), Some(ino)) => disk.sync(ino),
+                (Ok(()), None) if disk.honour_fsync => disk.flush_all().map(|()| None),
+                (Ok(()), None) => Ok(None),
+                (Err(errno), _) => {
+                    let failed = ino.map_or_else(|| disk.changed(), |ino| vec![ino]);
+                    failed
+                        .into_iter()
+                        .try_for_each(|ino| disk.fail_sync(ino))
+                        .and(Err(errno))
+                }
+            };
+            reply_empty(reply, sync(&disk, operation, data_only));
         });
     }
 
@@ -423,6 +437,7 @@ impl Filesystem for Server {
             let read = |disk: &mut Volatile| {
                 if let Some(modified) = disk.node(ino.0)?.mtime_at_mount {
                     faults.read_durable(modified);
+                    faults.read_range(disk.backing(ino.0)?.as_deref(), offset..offset + size as u64);
                 }
                 disk.read(ino.0, offset, size)
             };
@@ -480,14 +495,17 @@ impl Filesystem for Server {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, data_only: bool, reply: ReplyEmpty) {
-        self.sync_inode(ino, data_only, reply);
+        self.sync_inode(Some(ino.0), data_only, reply);
     }
 
-    fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, data_only: bool, reply: ReplyEmpty) {
-        self.sync_inode(ino, data_only, reply);
+    fn fsyncdir(&self, _: &Request, ino: INodeNo, handle: FileHandle, data_only: bool, reply: ReplyEmpty) {
+        self.sync_inode((handle != WHOLE_DISK_HANDLE).then_some(ino.0), data_only, reply);
     }
 
     fn opendir(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+        if flags.0 & WHOLE_DISK == WHOLE_DISK {
+            return reply.opened(WHOLE_DISK_HANDLE, FopenFlags::empty());
+        }
         self.faults.opened(flags.0);
         match self.list(ino.0) {
             Ok(entries) => {

@@ -5,7 +5,7 @@ use std::{
     ffi::{OsStr, OsString},
     fs,
     path::Path,
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use nix::errno::Errno;
@@ -399,5 +399,72 @@ fn power_loss_is_atomic_and_blocks_requests() {
     assert_eq!(write(&disks[0]), Err(Errno::EIO));
     for name in ["a", "b"] {
         assert_eq!(fs::read_dir(backing.path().join(name)).unwrap().count(), 0);
+    }
+}
+
+#[test]
+fn pages_of_a_failed_fsync_stay_readable_and_persist_only_if_written_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = disk(dir.path(), true);
+    let ino = disk.make_file(ROOT, &name(0), ATTRS).unwrap();
+    disk.write(ino, 0, &[1; 100]).unwrap();
+    disk.sync(ino).unwrap();
+    disk.write(ino, 100, &[1; 4900]).unwrap();
+    disk.fail_sync(ino).unwrap();
+    disk.write(ino, 5000, &[1]).unwrap();
+    disk.sync(ino).unwrap();
+    assert_eq!(disk.read(ino, 50, 9000).unwrap(), [1; 4951]);
+    assert_eq!(
+        fs::read(dir.path().join("f0")).unwrap(),
+        [&[1; 100][..], &[0; 3996], &[1; 905]].concat()
+    );
+}
+
+#[test]
+fn power_loss_spares_a_file_that_is_old_enough() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = disk(dir.path(), true);
+    disk.writeback = Duration::from_secs(30);
+    let [old, young] = [0, 1].map(|it| disk.make_file(ROOT, &name(it), ATTRS).unwrap());
+    disk.write(old, 0, b"old").unwrap();
+    disk.now = || SystemTime::UNIX_EPOCH + Duration::from_secs(2);
+    disk.write(young, 0, b"young").unwrap();
+    disk.now = || SystemTime::UNIX_EPOCH + Duration::from_secs(31);
+    drop(PowerLoss::of(vec![Disk::new(disk)]));
+    assert_eq!(
+        ["f0", "f1"].map(|it| fs::read_to_string(dir.path().join(it)).unwrap()),
+        ["old", ""]
+    );
+}
+
+#[test]
+fn damage_hits_the_data_of_a_preallocated_file_and_can_be_repaired() {
+    use super::Damage::{BitFlip, TornWrite, Truncate};
+    let (dir, original) = (
+        tempfile::tempdir().unwrap(),
+        [vec![255; 6000], vec![0; 200_000]].concat(),
+    );
+    let (path, rng) = (
+        dir.path().join("log"),
+        &mut firedrill_core::base::RngStreams::new(1).stream("test"),
+    );
+    fs::write(&path, &original).unwrap();
+    std::os::unix::fs::symlink(&path, dir.path().join("link")).unwrap();
+    assert!(BitFlip.apply(dir.path(), "link", SystemTime::UNIX_EPOCH, rng).is_err());
+    for damage in [BitFlip, Truncate, TornWrite].repeat(10) {
+        let damaged = damage.apply(dir.path(), "", SystemTime::UNIX_EPOCH, rng).unwrap();
+        let bytes = fs::read(&path).unwrap();
+        let (bits, is_whole) = (
+            bytes.iter().map(|it| it.count_ones()).sum::<u32>(),
+            bytes.len() == original.len(),
+        );
+        let is_expected = match damage {
+            BitFlip => is_whole && bits == 47_999,
+            Truncate => (1..6000).contains(&bytes.len()),
+            TornWrite => is_whole && [4096, 4608, 5120, 5632].contains(&(bits / 8)),
+        };
+        assert!(is_expected, "{damaged}");
+        damaged.repair(dir.path()).unwrap();
+        assert!(fs::read(&path).unwrap() == original);
     }
 }

@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
     path::PathBuf,
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use nix::errno::Errno;
@@ -71,8 +71,13 @@ pub(super) struct Volatile {
     pub(super) dirty_bytes: u64,
     /// Bytes written back because of the memory limit.
     pub(super) written_back: u64,
+    /// How long a file or directory stays dirty without an fsync.
+    pub(super) writeback: Duration,
+    /// When each dirty one is written back, and a time no later than the first of those.
+    pub(super) due: BTreeMap<Ino, SystemTime>,
+    pub(super) next_due: Option<SystemTime>,
     next: Ino,
-    now: fn() -> SystemTime,
+    pub(super) now: fn() -> SystemTime,
 }
 
 type FsResult<T> = Result<T, Errno>;
@@ -88,6 +93,9 @@ impl Volatile {
             pending: Vec::new(),
             dirty_bytes: 0,
             written_back: 0,
+            writeback: Duration::MAX,
+            due: BTreeMap::new(),
+            next_due: None,
             next: ROOT + 1,
             now,
         }
@@ -115,7 +123,7 @@ impl Volatile {
     }
 
     fn entries_mut(&mut self, dir: Ino) -> FsResult<&mut BTreeMap<OsString, Ino>> {
-        let now = (self.now)();
+        let now = self.mark_dirty(dir);
         let node = self.node_mut(dir)?;
         (node.attr.mtime, node.attr.ctime) = (now, now);
         match &mut node.kind {
@@ -379,7 +387,7 @@ impl Volatile {
     }
 
     fn change_content(&mut self, ino: Ino, change: impl FnOnce(&mut Content)) -> FsResult<()> {
-        let now = (self.now)();
+        let now = self.mark_dirty(ino);
         let node = self.nodes.get_mut(&ino).ok_or(Errno::ESTALE)?;
         let Kind::File(content) = &mut node.kind else {
             return Err(Errno::EISDIR);
@@ -389,6 +397,16 @@ impl Volatile {
         self.dirty_bytes = self.dirty_bytes + content.dirty_bytes() - before;
         (node.attr.mtime, node.attr.ctime) = (now, now);
         Ok(())
+    }
+
+    /// Schedules the write-back of `ino`, and returns the time.
+    fn mark_dirty(&mut self, ino: Ino) -> SystemTime {
+        let now = (self.now)();
+        if let Some(due) = now.checked_add(self.writeback) {
+            self.due.entry(ino).or_insert(due);
+            self.next_due.get_or_insert(due);
+        }
+        now
     }
 
     /// Records a pending directory change.
@@ -444,7 +462,7 @@ impl Volatile {
             match &node.kind {
                 Kind::File(content) if content.is_unsynced() => {
                     unsynced.files += 1;
-                    unsynced.bytes += content.dirty_bytes();
+                    unsynced.bytes += content.dirty_bytes() + content.unwritten_bytes();
                 }
                 _ => {}
             }

@@ -1,6 +1,9 @@
 //! The addresses of a system's hosts. They exist only inside its namespaces, so every run uses the same ones.
 
-use std::{net::Ipv4Addr, ops::RangeInclusive};
+use std::{
+    net::{Ipv4Addr, Ipv6Addr},
+    ops::RangeInclusive,
+};
 
 /// Maximum nodes per system, and maximum groups of clients.
 pub(super) const NODES_MAX: usize = 32;
@@ -19,6 +22,12 @@ pub(super) type HostIndex = u8;
 
 pub(super) const fn ip(host: HostIndex) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, 11 + host)
+}
+
+/// Returns a host's unique local and link-local addresses. Both end in the decimal digits of its number, from 1.
+pub(super) fn ipv6(host: HostIndex) -> [Ipv6Addr; 2] {
+    let number = u16::from(host) + 1;
+    [0xfd77, 0xfe80].map(|prefix| Ipv6Addr::new(prefix, 0, 0, 0, 0, 0, 0, number / 10 * 16 + number % 10))
 }
 
 /// Returns the address of a host's interface. The bridge delivers frames for it directly.

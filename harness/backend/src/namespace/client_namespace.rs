@@ -29,18 +29,32 @@ use crate::{Egress, procfs::ProcessId};
 pub struct ClientNamespace {
     host: Arc<ClientHost>,
     entry: NodeEntry,
-    /// The file that replaces /etc/hosts.
-    hosts: CString,
+    /// Files, each with the path in /etc that it replaces.
+    mounts: Vec<(CString, CString)>,
     clock: RunClock,
     relays: JoinSet<()>,
 }
 
 impl ClientNamespace {
-    pub(super) fn new(host: Arc<ClientHost>, entry: NodeEntry, hosts: &Path, clock: RunClock) -> io::Result<Self> {
+    pub(super) fn new(
+        host: Arc<ClientHost>,
+        entry: NodeEntry,
+        (base, files): (&Path, &[(&str, String)]),
+        clock: RunClock,
+    ) -> io::Result<Self> {
+        let mut mounts = Vec::new();
+        for (name, content) in files {
+            let path = base.with_extension(name);
+            std::fs::write(&path, content)?;
+            mounts.push((
+                CString::new(path.as_os_str().as_bytes())?,
+                CString::new(format!("/etc/{name}"))?,
+            ));
+        }
         Ok(Self {
             host,
             entry,
-            hosts: CString::new(hosts.as_os_str().as_bytes())?,
+            mounts,
             clock,
             relays: JoinSet::new(),
         })
@@ -52,7 +66,7 @@ impl ClientNamespace {
     /// Fails if the namespace cannot be entered, or as [`Command::spawn`] does.
     pub fn spawn(&self, command: &mut Command) -> io::Result<Child> {
         let (user, network): (Option<File>, File) = self.entry.user_and_network()?;
-        let hosts = self.hosts.clone();
+        let mounts = self.mounts.clone();
         let enter = move || {
             if let Some(user) = &user {
                 setns(user, CloneFlags::CLONE_NEWUSER)?;
@@ -61,7 +75,10 @@ impl ClientNamespace {
             unshare(CloneFlags::CLONE_NEWNS)?;
             let none = None::<&CStr>;
             mount(none, c"/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
-            Ok(mount(Some(&*hosts), c"/etc/hosts", none, MsFlags::MS_BIND, none)?)
+            for (file, at) in &mounts {
+                mount(Some(&**file), &**at, none, MsFlags::MS_BIND, none)?;
+            }
+            Ok(())
         };
         // SAFETY: `enter` makes only system calls, and does not allocate.
         let child = unsafe { command.pre_exec(enter) }.spawn()?;

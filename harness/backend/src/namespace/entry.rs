@@ -24,14 +24,19 @@ use crate::helper::Context as _;
 
 /// Where POSIX shared memory lives. The holder keeps its own files below it.
 pub(super) const SHM: &str = "/dev/shm";
-/// The nodes' hosts file, in the holder's mount namespace.
-pub(super) const HOSTS: &str = "/dev/shm/hosts";
+/// The files of /etc that a host can have its own copy of.
+pub(super) const RESOLVER_FILES: [&str; 3] = ["hosts", "resolv.conf", "nsswitch.conf"];
 /// Maximum entries of the host's /dev/shm that a node sees. Directories come first.
 const SHM_ENTRIES_MAX: usize = 4096;
 
 /// Returns a node's /dev/shm, in the holder's mount namespace.
 pub(super) fn shm_directory(node: &str) -> PathBuf {
     Path::new(SHM).join(format!("node-{node}"))
+}
+
+/// Returns a node's copy of a file of /etc, in the holder's mount namespace.
+pub(super) fn etc_file(node: &str, name: &str) -> PathBuf {
+    Path::new(SHM).join(format!("{name}-{node}"))
 }
 
 /// Locates a node's namespaces.
@@ -89,13 +94,22 @@ impl NodeEntry {
             move_mount(tree, "", CWD, path, flags)
         };
         setns(holder, CloneFlags::CLONE_NEWNS)?;
-        let (hosts, shm) = (copy(Path::new(HOSTS))?, copy(&shm_directory(&self.name))?);
+        let files = RESOLVER_FILES.map(|name| (name, etc_file(&self.name, name)));
+        let files = Vec::from_iter(
+            files
+                .iter()
+                .filter(|it| it.1.exists())
+                .map(|(name, path)| (name, copy(path))),
+        );
+        let shm = copy(&shm_directory(&self.name))?;
         setns(own, CloneFlags::CLONE_NEWNS)?;
         // Changing the mount namespace resets the working directory, against which relative paths resolve.
         if let Ok(directory) = directory {
             let _ = nix::unistd::fchdir(directory);
         }
-        attach(hosts, "/etc/hosts")?;
+        for (name, file) in files {
+            attach(file?, &format!("/etc/{name}"))?;
+        }
         let covered = File::open(SHM)?;
         attach(shm, SHM)?;
         show_host_entries(Path::new(&format!("/proc/self/fd/{}", covered.as_raw_fd())))

@@ -1,9 +1,12 @@
 //! Reads and builds the Ethernet frames that pass the switch.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddrV4};
 
 use etherparse::{
-    Icmpv4Type, LaxNetSlice, LaxSlicedPacket, PacketBuilder, TcpSlice, TransportSlice, icmpv4::DestUnreachableHeader,
+    Icmpv4Type, Icmpv6Type, IpHeaders, LaxNetSlice, LaxSlicedPacket, PacketBuilder, PacketBuilderStep, TcpSlice,
+    TransportSlice,
+    icmpv4::DestUnreachableHeader,
+    icmpv6::{DestUnreachableCode, TYPE_NEIGHBOR_SOLICITATION},
 };
 
 use super::addresses::{HostIndex, OUTSIDE, PROBE_PORT, mac};
@@ -45,23 +48,31 @@ pub(super) struct Frame<'a> {
     pub(super) bytes: &'a [u8],
     pub(super) from: HostIndex,
     pub(super) to: Destination,
-    source: Ipv4Addr,
-    destination: Ipv4Addr,
+    source: IpAddr,
+    destination: IpAddr,
     transport: Option<TransportSlice<'a>>,
 }
 
 impl<'a> Frame<'a> {
-    /// Returns `None` unless `bytes` is an IPv4 frame.
+    /// Returns `None` unless `bytes` is an IP frame. ARP and neighbour discovery are dropped, because an address that
+    /// they resolved would be reached around the switch.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let ethernet = bytes.get(OFFLOAD_HEADER..)?;
         let packet = LaxSlicedPacket::from_ethernet(ethernet).ok()?;
-        let Some(LaxNetSlice::Ipv4(ip)) = &packet.net else {
-            return None;
+        let (source, destination): (IpAddr, IpAddr) = match (&packet.net, &packet.transport) {
+            (_, Some(TransportSlice::Icmpv6(it))) if it.type_u8() == TYPE_NEIGHBOR_SOLICITATION => return None,
+            (Some(LaxNetSlice::Ipv4(ip)), _) => {
+                (ip.header().source_addr().into(), ip.header().destination_addr().into())
+            }
+            (Some(LaxNetSlice::Ipv6(ip)), _) => {
+                (ip.header().source_addr().into(), ip.header().destination_addr().into())
+            }
+            _ => return None,
         };
         let is_reset = matches!(&packet.transport, Some(TransportSlice::Tcp(tcp)) if tcp.rst());
         let to = match (ethernet[0] & 1, ethernet[5]) {
             (1, _) => Destination::All,
-            (_, OUTSIDE) if is_reset && ip.header().destination_addr().is_loopback() => Destination::All,
+            (_, OUTSIDE) if is_reset && destination.is_loopback() => Destination::All,
             (_, OUTSIDE) => Destination::Outside,
             (_, host) => Destination::Host(host),
         };
@@ -69,8 +80,8 @@ impl<'a> Frame<'a> {
             bytes,
             from: ethernet[11],
             to,
-            source: ip.header().source_addr(),
-            destination: ip.header().destination_addr(),
+            source,
+            destination,
             transport: packet.transport,
         })
     }
@@ -87,7 +98,7 @@ impl<'a> Frame<'a> {
                 Origin::Probe
             }
             Some(TransportSlice::Tcp(_)) if self.to == Destination::All => Origin::Kernel,
-            Some(TransportSlice::Icmpv4(_)) => Origin::Kernel,
+            Some(TransportSlice::Icmpv4(_) | TransportSlice::Icmpv6(_)) => Origin::Kernel,
             _ => Origin::Target,
         }
     }
@@ -106,7 +117,8 @@ impl<'a> Frame<'a> {
             TransportSlice::Udp(udp) if udp.destination_port() == DNS_PORT => DNS_PORT,
             _ => return None,
         };
-        Some(SocketAddrV4::new(self.destination, port))
+        let IpAddr::V4(ip) = self.destination else { return None };
+        Some(SocketAddrV4::new(ip, port))
     }
 
     /// Returns a copy that the bridge delivers to `node`.
@@ -124,11 +136,19 @@ impl<'a> Frame<'a> {
             TransportSlice::Udp(_) if self.origin() == Origin::Target => {
                 // The sender finds its socket by the quoted IP and UDP headers.
                 let quoted = &self.bytes[IP..][..self.len().min(68)];
-                let reply = PacketBuilder::ethernet2(mac(OUTSIDE), mac(self.from))
-                    .ipv4(self.destination.octets(), self.source.octets(), TTL)
-                    .icmpv4(Icmpv4Type::DestinationUnreachable(DestUnreachableHeader::Port));
-                let mut frame = vec![0; OFFLOAD_HEADER];
-                reply.write_to_vec(&mut frame, quoted).ok().map(|()| frame)
+                let (reply, mut frame) = (
+                    packet(self.from, self.destination, self.source)?,
+                    vec![0; OFFLOAD_HEADER],
+                );
+                let written = match self.source {
+                    IpAddr::V4(_) => reply
+                        .icmpv4(Icmpv4Type::DestinationUnreachable(DestUnreachableHeader::Port))
+                        .write_to_vec(&mut frame, quoted),
+                    IpAddr::V6(_) => reply
+                        .icmpv6(Icmpv6Type::DestinationUnreachable(DestUnreachableCode::Port))
+                        .write_to_vec(&mut frame, quoted),
+                };
+                written.ok().map(|()| frame)
             }
             _ => None,
         }
@@ -146,14 +166,13 @@ impl<'a> Frame<'a> {
 
     /// Builds a reset for the `receiver` of `tcp`, or else for its sender. See RFC 9293, section 3.5.2.
     fn reset(&self, tcp: &TcpSlice<'_>, receiver: Option<HostIndex>) -> Option<Vec<u8>> {
-        let sender = (self.source.octets(), tcp.source_port());
-        let other = (self.destination.octets(), tcp.destination_port());
+        let sender = (self.source, tcp.source_port());
+        let other = (self.destination, tcp.destination_port());
         let (from, to, sequence) = match receiver {
             Some(_) => (sender, other, tcp.sequence_number()),
             None => (other, sender, if tcp.ack() { tcp.acknowledgment_number() } else { 0 }),
         };
-        let mut reset = PacketBuilder::ethernet2(mac(OUTSIDE), mac(receiver.unwrap_or(self.from)))
-            .ipv4(from.0, to.0, TTL)
+        let mut reset = packet(receiver.unwrap_or(self.from), from.0, to.0)?
             .tcp(from.1, to.1, sequence, 0)
             .rst();
         if !tcp.ack() {
@@ -162,5 +181,15 @@ impl<'a> Frame<'a> {
         }
         let mut frame = vec![0; OFFLOAD_HEADER];
         reset.write_to_vec(&mut frame, &[]).ok().map(|()| frame)
+    }
+}
+
+/// Starts a packet from the switch to `host`.
+fn packet(host: HostIndex, from: IpAddr, to: IpAddr) -> Option<PacketBuilderStep<IpHeaders>> {
+    let ethernet = PacketBuilder::ethernet2(mac(OUTSIDE), mac(host));
+    match (from, to) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => Some(ethernet.ipv4(from.octets(), to.octets(), TTL)),
+        (IpAddr::V6(from), IpAddr::V6(to)) => Some(ethernet.ipv6(from.octets(), to.octets(), TTL)),
+        _ => None,
     }
 }

@@ -7,7 +7,6 @@ use std::{
     fs::{self, File},
     io,
     os::fd::AsRawFd as _,
-    path::Path,
     process::{Child, Stdio},
     sync::{Arc, Mutex},
     time::Duration,
@@ -25,7 +24,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::{
     addresses::{HostIndex, NODES_MAX, ip},
-    entry::{self, HOSTS, NodeEntry, SHM},
+    entry::{self, NodeEntry, SHM},
     netlink::Netlink,
     wiring,
 };
@@ -61,7 +60,7 @@ pub(crate) struct Holder {
 
 impl Holder {
     /// Creates the namespaces. Also returns the switch's packet socket. Blocks.
-    pub(crate) fn start(spec: &IsolationSpec) -> io::Result<(Self, Socket)> {
+    pub(crate) fn start(spec: &IsolationSpec, uses_dns: bool) -> io::Result<(Self, Socket)> {
         if spec.nodes.len().max(spec.clients.len()) > NODES_MAX {
             let limit = format!("a system can have at most {NODES_MAX} nodes, and as many groups of clients");
             return Err(io::Error::other(limit));
@@ -76,7 +75,7 @@ impl Holder {
             entries: Vec::new(),
         };
         let mut switch;
-        (holder.entries, switch) = holder.call(spec)?;
+        (holder.entries, switch) = holder.call(&(spec, uses_dns))?;
         Ok((holder, switch.remove(0)))
     }
 
@@ -123,9 +122,9 @@ impl Drop for Holder {
 }
 
 fn main(channel: &Channel) -> io::Result<()> {
-    let spec = channel.receive()?;
+    let (spec, uses_dns) = channel.receive()?;
     let mut namespaces = Vec::new();
-    reply(channel, create(&spec, &mut namespaces))?;
+    reply(channel, create(&spec, uses_dns, &mut namespaces))?;
     loop {
         let (host, kind, count): (usize, SocketKind, usize) = channel.receive()?;
         let entered = setns(&namespaces[host], CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
@@ -152,7 +151,11 @@ fn open(kind: SocketKind) -> io::Result<Socket> {
 }
 
 /// Creates everything, and stores each host's network namespace in `namespaces`, followed by the IPC namespaces.
-fn create(spec: &IsolationSpec, namespaces: &mut Vec<File>) -> io::Result<(Vec<NodeEntry>, Vec<Socket>)> {
+fn create(
+    spec: &IsolationSpec,
+    uses_dns: bool,
+    namespaces: &mut Vec<File>,
+) -> io::Result<(Vec<NodeEntry>, Vec<Socket>)> {
     let own = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
     // With privileges, a user namespace would only get in the way of nodes that switch users.
     let user_namespace = unshare(own).is_err();
@@ -165,7 +168,7 @@ fn create(spec: &IsolationSpec, namespaces: &mut Vec<File>) -> io::Result<(Vec<N
             .and_then(|()| fs::write("/proc/self/gid_map", format!("{gid} {gid} 1")))
             .to("map the user into its namespace")?;
     }
-    store_files(spec).to("mount a tmpfs")?;
+    store_files(spec, uses_dns).to("mount a tmpfs")?;
     let (switch, networks) = wiring::build(spec)?;
     *namespaces = networks;
     let mut entries = Vec::new();
@@ -184,27 +187,37 @@ fn create(spec: &IsolationSpec, namespaces: &mut Vec<File>) -> io::Result<(Vec<N
     Ok((entries, vec![switch]))
 }
 
-/// Mounts a tmpfs that only the holder sees, with the hosts file and each node's shared memory directory.
-fn store_files(spec: &IsolationSpec) -> io::Result<()> {
+/// Mounts a tmpfs that only the holder sees, with each node's files for /etc and its shared memory directory.
+fn store_files(spec: &IsolationSpec, uses_dns: bool) -> io::Result<()> {
     entry::stop_mount_propagation()?;
     mount(Some("tmpfs"), SHM, Some("tmpfs"), MsFlags::MS_NOSUID, None::<&str>)?;
     for name in &spec.nodes {
         let directory = entry::shm_directory(name);
         fs::create_dir(&directory)?;
         fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o1777))?;
+        for (file, content) in resolver_files(spec, name, uses_dns) {
+            let path = entry::etc_file(name, file);
+            fs::write(&path, content)?;
+            fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
+        }
     }
-    fs::write(Path::new(HOSTS), hosts_file(spec))?;
-    fs::set_permissions(HOSTS, std::os::unix::fs::PermissionsExt::from_mode(0o644))
+    Ok(())
 }
 
-/// Returns the content of /etc/hosts on the system's network.
-pub(super) fn hosts_file(spec: &IsolationSpec) -> String {
+/// Returns the name and content of each file that is replaced in the /etc of `host`.
+pub(super) fn resolver_files(spec: &IsolationSpec, host: &str, uses_dns: bool) -> Vec<(&'static str, String)> {
     let mut hosts = String::new();
-    for (node, name) in (0..).zip(&spec.nodes) {
+    for (node, name) in (0..).zip(&spec.nodes).filter(|(_, name)| !uses_dns || *name == host) {
         hosts.push_str(&format!("{} {name}\n", ip(node)));
     }
     for service in spec.egress.iter().filter(|it| it.host != it.address.ip().to_string()) {
         hosts.push_str(&format!("{} {}\n", service.address.ip(), service.host));
     }
-    hosts + &fs::read_to_string("/etc/hosts").unwrap_or_default()
+    let mut contents = vec![hosts + &fs::read_to_string("/etc/hosts").unwrap_or_default()];
+    if uses_dns {
+        contents.push(format!("nameserver {}\n", crate::dns::ADDRESS));
+        // The host may send lookups to a daemon instead.
+        contents.extend(fs::read_to_string("/etc/nsswitch.conf").map(|it| it.replace("hosts:", "hosts: files dns\n#")));
+    }
+    entry::RESOLVER_FILES.into_iter().zip(contents).collect()
 }

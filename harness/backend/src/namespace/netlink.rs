@@ -2,18 +2,19 @@
 
 use std::{
     io::{self, Read as _},
-    net::Ipv4Addr,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
     ops::RangeInclusive,
     os::fd::RawFd,
     time::Duration,
 };
 
 use nix::libc::{
-    AF_BRIDGE, AF_INET, AF_NETLINK, IFA_ADDRESS, IFA_BROADCAST, IFA_LOCAL, IFF_UP, IFLA_ADDRESS, IFLA_GSO_MAX_SEGS,
-    IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU, IFLA_NET_NS_FD, IFLA_PROTINFO,
-    IPPROTO_TCP, NDA_DST, NDA_LLADDR, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST, NTF_MASTER, NUD_NOARP,
-    NUD_PERMANENT, RT_TABLE_LOCAL, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_PREFSRC, RTM_DELRULE, RTM_NEWADDR,
-    RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTM_NEWRULE, RTM_SETLINK, RTN_UNICAST, RTPROT_BOOT,
+    AF_BRIDGE, AF_INET, AF_INET6, AF_NETLINK, IFA_ADDRESS, IFA_BROADCAST, IFA_F_NODAD, IFA_LOCAL, IFF_UP, IFLA_ADDRESS,
+    IFLA_GSO_MAX_SEGS, IFLA_IFNAME, IFLA_INFO_DATA, IFLA_INFO_KIND, IFLA_LINKINFO, IFLA_MASTER, IFLA_MTU,
+    IFLA_NET_NS_FD, IFLA_PROTINFO, IPPROTO_TCP, NDA_DST, NDA_LLADDR, NLM_F_ACK, NLM_F_CREATE, NLM_F_REPLACE,
+    NLM_F_REQUEST, NTF_MASTER, NUD_NOARP, NUD_PERMANENT, RT_TABLE_LOCAL, RTA_DST, RTA_GATEWAY, RTA_METRICS,
+    RTA_PREFSRC, RTM_DELRULE, RTM_NEWADDR, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE, RTM_NEWRULE, RTM_SETLINK,
+    RTN_UNICAST, RTPROT_BOOT,
 };
 use socket2::{Domain, Socket, Type};
 
@@ -120,11 +121,25 @@ impl Netlink {
         self.request(RTM_NEWADDR, NLM_F_CREATE | NLM_F_REPLACE, &parts)
     }
 
+    /// Adds an address in a /64 network, usable at once.
+    pub(super) fn add_ipv6_address(&self, device: u32, ip: Ipv6Addr) -> io::Result<()> {
+        let header = [[AF_INET6 as u8, 64, IFA_F_NODAD as u8, 0], device.to_ne_bytes()].concat();
+        self.request(
+            RTM_NEWADDR,
+            NLM_F_CREATE,
+            &[header, attribute(IFA_ADDRESS, &ip.octets())],
+        )
+    }
+
     /// Sets a permanent neighbour entry, so that ARP retries never add to a recovery time.
-    pub(super) fn set_neighbour(&self, device: u32, ip: Ipv4Addr, mac: Mac) -> io::Result<()> {
+    pub(super) fn set_neighbour(&self, device: u32, ip: IpAddr, mac: Mac) -> io::Result<()> {
+        let (family, address) = match ip {
+            IpAddr::V4(ip) => (AF_INET, attribute(NDA_DST, &ip.octets())),
+            IpAddr::V6(ip) => (AF_INET6, attribute(NDA_DST, &ip.octets())),
+        };
         let parts = [
-            neighbour(AF_INET, device, NUD_PERMANENT, 0),
-            attribute(NDA_DST, &ip.octets()),
+            neighbour(family, device, NUD_PERMANENT, 0),
+            address,
             attribute(NDA_LLADDR, &mac),
         ];
         self.request(RTM_NEWNEIGH, NLM_F_CREATE | NLM_F_REPLACE, &parts)

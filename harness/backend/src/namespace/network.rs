@@ -24,18 +24,20 @@ use super::{
     egress,
     entry::NodeEntry,
     frame::{DNS_PORT, PROBE},
-    holder::{Holder, SocketKind, hosts_file},
+    holder::{Holder, SocketKind, resolver_files},
     netlink::{
         Netlink,
         Selector::{DestinationPorts, SourcePorts},
     },
     shaper::{Pair, Shaper},
     switch::Switch,
-    wiring::ETH0,
+    wiring::set_next_hop,
 };
 use crate::{
     BackendError, Count, Direction, Effect, Endpoint, HalfProbe, IsolationSpec, LinkId, LinkRule, ProbeResult, Traffic,
-    connect::Dialer, helper::Context as _,
+    connect::Dialer,
+    dns::{self, NameServer},
+    helper::Context as _,
 };
 
 /// Maximum wait for the kernel to bring new interfaces up.
@@ -48,14 +50,15 @@ pub(crate) struct Network {
     nodes: Vec<String>,
     clients: Vec<Arc<ClientHost>>,
     shared_loopback: bool,
-    hosts_file: String,
+    client_files: Vec<(&'static str, String)>,
+    names: Arc<NameServer>,
     holder: Arc<Holder>,
     switch: Switch,
     clock: RunClock,
     state: Mutex<State>,
     /// Held while a node listens on [`PROBE_PORT`].
     probe_port: tokio::sync::Mutex<()>,
-    _egress: JoinSet<()>,
+    _servers: JoinSet<()>,
 }
 
 struct State {
@@ -73,9 +76,14 @@ impl std::fmt::Debug for Network {
 }
 
 impl Network {
-    pub(crate) async fn start(spec: &IsolationSpec, clock: RunClock, streams: RngStreams) -> io::Result<Self> {
-        let owned = spec.clone();
-        let (holder, socket) = tokio::task::spawn_blocking(move || Holder::start(&owned)).await??;
+    pub(crate) async fn start(
+        spec: &IsolationSpec,
+        names: &Arc<NameServer>,
+        clock: RunClock,
+        streams: RngStreams,
+    ) -> io::Result<Self> {
+        let (owned, uses_dns) = (spec.clone(), names.is_enabled());
+        let (holder, socket) = tokio::task::spawn_blocking(move || Holder::start(&owned, uses_dns)).await??;
         let (holder, count) = (Arc::new(holder), spec.nodes.len() as u8);
         let (mut netlink, mut relays) = (Vec::new(), JoinSet::new());
         let groups = spec.clients.len() as u8;
@@ -83,6 +91,19 @@ impl Network {
             netlink.push(Netlink(holder.socket(host, SocketKind::Netlink).await?));
         }
         for host in 0..count + groups {
+            if uses_dns {
+                let socket = holder.socket(host, SocketKind::Udp).await?;
+                socket.bind(&SocketAddr::from((dns::ADDRESS, DNS_PORT)).into())?;
+                let (node, zone) = (
+                    spec.nodes.get(usize::from(host)),
+                    spec.nodes.iter().cloned().zip((0..count).map(ip)),
+                );
+                relays.spawn(Arc::clone(names).serve(
+                    UdpSocket::from_std(socket.into())?,
+                    node.cloned(),
+                    zone.collect(),
+                ));
+            }
             for service in &spec.egress {
                 let is_ipv6 = service.address.is_ipv6();
                 let socket = holder
@@ -108,7 +129,8 @@ impl Network {
             nodes: spec.nodes.clone(),
             clients,
             shared_loopback: spec.shared_loopback,
-            hosts_file: hosts_file(spec),
+            client_files: resolver_files(spec, "", uses_dns),
+            names: Arc::clone(names),
             holder,
             switch: Switch::start(socket, Shaper::new(count, count + groups, streams), clock)?,
             clock,
@@ -118,7 +140,7 @@ impl Network {
                 client_links: BTreeMap::new(),
             }),
             probe_port: tokio::sync::Mutex::default(),
-            _egress: relays,
+            _servers: relays,
         };
         let pairs: BTreeSet<Pair> = (1..count + groups).flat_map(|host| [(0, host), (host, 0)]).collect();
         let deadline = clock.now().plus(CARRIER_TIMEOUT);
@@ -150,8 +172,12 @@ impl Network {
     pub(crate) fn client_namespace(&self, group: &str, hosts: &Path) -> io::Result<ClientNamespace> {
         let host = self.clients.iter().find(|host| host.group == group);
         let host = host.ok_or(io::ErrorKind::NotFound)?;
-        std::fs::write(hosts, &self.hosts_file)?;
-        ClientNamespace::new(Arc::clone(host), self.holder.entry(host.index), hosts, self.clock)
+        ClientNamespace::new(
+            Arc::clone(host),
+            self.holder.entry(host.index),
+            (hosts, &self.client_files),
+            self.clock,
+        )
     }
 
     /// Returns how the namespaces may have kept `node` from becoming ready, with the remedy.
@@ -255,9 +281,13 @@ impl Network {
         let link = Arc::new(link.map_err(BackendError::os(&format!("route link `{id}`")))?);
         state.links.insert(id.clone(), Default::default());
         state.client_links.insert(id.clone(), Arc::clone(&link));
+        let (names, name, clock) = (Arc::clone(&self.names), id.to.clone(), self.clock);
         Ok(Dialer::new(move |_| {
-            let link = Arc::clone(&link);
-            Box::pin(async move { link.connect().await })
+            let (link, names, name) = (Arc::clone(&link), Arc::clone(&names), name.clone());
+            Box::pin(async move {
+                names.look_up(&name, clock).await?;
+                link.connect().await
+            })
         }))
     }
 
@@ -334,7 +364,7 @@ impl Network {
             // To count connections, the switch must see both ends close them.
             let is_direct = rule.is_clear() && rule_of((to, from)).connections_max.is_none();
             let next_hop = if is_direct { mac(to) } else { diverted_mac(to) };
-            let routed = state.netlink[usize::from(from)].set_neighbour(ETH0, ip(to), next_hop);
+            let routed = set_next_hop(&state.netlink[usize::from(from)], to, next_hop);
             routed.map_err(BackendError::os("reroute the packets between two hosts"))?;
         }
         // Only now, so that the replies do not flood the switch.

@@ -11,6 +11,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
     ops::RangeInclusive,
     os::fd::AsRawFd as _,
+    sync::LazyLock,
 };
 
 use nix::{
@@ -20,7 +21,7 @@ use nix::{
 use socket2::{Domain, SockAddr, SockAddrStorage, Socket, Type};
 
 use super::{
-    addresses::{self, GATEWAY, HostIndex, OUTSIDE, SWITCH_TABLE, diverted_mac, ip, mac},
+    addresses::{self, GATEWAY, HostIndex, Mac, OUTSIDE, SWITCH_TABLE, diverted_mac, ip, ipv6, mac},
     netlink::{Device, Netlink},
 };
 use crate::{IsolationSpec, helper::Context as _};
@@ -39,6 +40,8 @@ const SWITCH_BUFFER_BYTES: i32 = 32 << 20;
 /// From linux/if_packet.h.
 const PACKET_STATISTICS: i32 = 6;
 const PACKET_VNET_HDR: i32 = 15;
+
+static HAS_IPV6: LazyLock<bool> = LazyLock::new(|| fs::exists("/proc/sys/net/ipv6").unwrap_or(false));
 
 fn device(index: u32, name: impl Into<String>) -> Device {
     let name = name.into();
@@ -89,7 +92,7 @@ fn configure(host: HostIndex, spec: &IsolationSpec) -> io::Result<()> {
     netlink.set_up(LOOPBACK)?;
     netlink.set_up(ETH0)?;
     netlink.add_address(ETH0, ip(host), true)?;
-    netlink.set_neighbour(ETH0, GATEWAY, diverted_mac(OUTSIDE))?;
+    netlink.set_neighbour(ETH0, GATEWAY.into(), diverted_mac(OUTSIDE))?;
     netlink.add_route(libc::RT_TABLE_MAIN, (Ipv4Addr::UNSPECIFIED, 0), GATEWAY, ip(host))?;
     for service in &spec.egress {
         if let IpAddr::V4(ip) = service.address.ip()
@@ -115,8 +118,22 @@ fn configure(host: HostIndex, spec: &IsolationSpec) -> io::Result<()> {
     if spec.shared_loopback {
         netlink.set_mtu(ETH0, LOOPBACK_MTU)?;
     }
+    if *HAS_IPV6 {
+        // No generated addresses, since the neighbour tables would lack them.
+        for (name, value) in [
+            ("addr_gen_mode", "1"),
+            ("accept_ra", "0"),
+            ("accept_dad", "0"),
+            ("disable_ipv6", "0"),
+        ] {
+            fs::write(format!("/proc/sys/net/ipv6/conf/eth0/{name}"), value).to(&format!("set IPv6's {name}"))?;
+        }
+        ipv6(host)
+            .into_iter()
+            .try_for_each(|it| netlink.add_ipv6_address(ETH0, it))?;
+    }
     for peer in (0..nodes + groups).filter(|peer| *peer != host) {
-        netlink.set_neighbour(ETH0, ip(peer), mac(peer))?;
+        set_next_hop(&netlink, peer, mac(peer))?;
         netlink.add_route(addresses::table(peer), (loopback, 32), ip(peer), loopback)?;
         // Keeps TCP segments to the peer's own address small too.
         netlink.add_route(libc::RT_TABLE_MAIN, (ip(peer), 32), ip(peer), ip(host))?;
@@ -124,11 +141,19 @@ fn configure(host: HostIndex, spec: &IsolationSpec) -> io::Result<()> {
     netlink.demote_local_table()
 }
 
+/// Sends the packets for all addresses of `peer` to `next_hop`.
+pub(super) fn set_next_hop(netlink: &Netlink, peer: HostIndex, next_hop: Mac) -> io::Result<()> {
+    let others = ipv6(peer).into_iter().filter(|_| *HAS_IPV6).map(IpAddr::V6);
+    others
+        .chain([ip(peer).into()])
+        .try_for_each(|it| netlink.set_neighbour(ETH0, it, next_hop))
+}
+
 fn sysctl(name: &str, value: &str) -> io::Result<()> {
     fs::write(format!("/proc/sys/net/ipv4/{name}"), value).to(&format!("set net.ipv4.{name}"))
 }
 
-/// Disables IPv6 on new interfaces, so that link-local addresses offer no path around the switch.
+/// Disables IPv6 on new interfaces, so that generated addresses offer no path around the switch.
 fn disable_ipv6() {
     // The file is missing if the kernel has no IPv6.
     let _ = fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1");
@@ -143,7 +168,7 @@ pub(super) fn take_overflows(socket: &Socket) -> u32 {
     received_and_dropped[1]
 }
 
-/// Opens a socket that sends and receives the IPv4 frames of the switch's interface.
+/// Opens a socket that sends and receives the frames of the switch's interface.
 fn packet_socket() -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::from(libc::SOCK_RAW), None)?;
     let set = |level, option, value: i32| {
@@ -160,7 +185,7 @@ fn packet_socket() -> io::Result<Socket> {
     let address = unsafe {
         let link = storage.view_as::<libc::sockaddr_ll>();
         link.sll_family = libc::AF_PACKET as u16;
-        link.sll_protocol = (libc::ETH_P_IP as u16).to_be();
+        link.sll_protocol = (libc::ETH_P_ALL as u16).to_be();
         link.sll_ifindex = SWITCH.cast_signed();
         SockAddr::new(storage, size_of::<libc::sockaddr_ll>() as libc::socklen_t)
     };

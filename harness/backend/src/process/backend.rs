@@ -8,15 +8,19 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use async_trait::async_trait;
-use firedrill_core::{base::lock, history::ProcessEvent};
+use firedrill_core::{
+    base::lock,
+    history::{ProcessEvent, Recorder},
+};
 use nix::sys::signal::Signal;
 use tokio::sync::broadcast;
 
 use super::{
+    assertions::Assertions,
     bypass,
     child::{Process, ProcessState},
     disks::Disks,
@@ -30,6 +34,7 @@ use crate::{
     Started, TearDownReport, Traffic,
     clock::{FakeTime, WallClocks},
     disk::DiskFaults,
+    dns::NameServer,
     exec::{ExecSpec, empty_directory},
     journal::{Journal, JournalError},
     link_net::LinkNet,
@@ -61,6 +66,8 @@ pub struct ProcessBackend {
     pub(super) commands: RunningCommands,
     pub(super) disks: Arc<Disks>,
     clocks: FakeTime,
+    names: Arc<NameServer>,
+    pub(super) assertions: Assertions,
     pub(super) events: broadcast::Sender<ProcessEvent>,
     pub(super) closed: AtomicBool,
 }
@@ -105,6 +112,8 @@ impl ProcessBackend {
             commands: Arc::default(),
             disks: Arc::default(),
             clocks: FakeTime::default(),
+            names: Arc::default(),
+            assertions: Assertions::default(),
             events: broadcast::Sender::new(EVENTS),
             closed: AtomicBool::new(false),
             config,
@@ -213,6 +222,10 @@ impl Backend for ProcessBackend {
         "process"
     }
 
+    fn record_to(&self, recorder: &Recorder) {
+        *lock(&self.assertions.recorder) = Some(recorder.clone());
+    }
+
     async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
         if self.closed.load(Ordering::Acquire) {
             return Err(BackendError::Closed);
@@ -319,6 +332,10 @@ impl Backend for ProcessBackend {
         Ok(&self.clocks)
     }
 
+    fn name_server(&self) -> Result<&NameServer, BackendError> {
+        Ok(&self.names)
+    }
+
     fn process_events(&self) -> broadcast::Receiver<ProcessEvent> {
         self.events.subscribe()
     }
@@ -344,6 +361,7 @@ impl Backend for ProcessBackend {
         let left = self.wait_for_exits(&running, SIGNAL_TIMEOUT).await;
         // Without a PID namespace, processes outlive a supervisor that was killed.
         let (_, outlived) = clean_up_run(self.run(), Some(&self.config.system), self.config.clock).await;
+        self.assertions.record(&self.config.system, self.config.clock.now());
         let mounted = self.disks(Disks::unmount_all).await?;
         self.net.close().await;
         lock(&self.ports).release();
@@ -386,7 +404,7 @@ impl Network for ProcessBackend {
             self.net.watch_for_bypasses(move || bypass::scan(&supervisors(&nodes)));
             return Ok(());
         };
-        let network = namespace::Network::start(spec, self.config.clock, self.config.streams).await;
+        let network = namespace::Network::start(spec, &self.names, self.config.clock, self.config.streams).await;
         let network = network.map_err(BackendError::os("create the nodes' namespaces"))?;
         for node in &spec.nodes {
             self.net.set_dialer(node, network.dialer(node)?);
@@ -533,9 +551,18 @@ impl Commands for ProcessBackend {
     }
 }
 
+#[async_trait]
 impl FuseDisks for ProcessBackend {
     fn disk_faults(&self, node: &str) -> Result<Arc<DiskFaults>, BackendError> {
         self.disks.faults(node)
+    }
+
+    async fn detach(&self, node: &str) -> Result<(PathBuf, SystemTime), BackendError> {
+        let node = node.to_owned();
+        if self.running(&node).is_ok() {
+            return Err(BackendError::AlreadyRunning(node));
+        }
+        self.disks(move |disks, journal| disks.detach(&node, journal)).await?
     }
 }
 
@@ -556,6 +583,7 @@ pub(super) const CAPABILITIES: &[Capability] = &[
     Capability::BANDWIDTH,
     Capability::CONNECTIONS,
     Capability::WALL_CLOCK,
+    Capability::DNS,
 ];
 
 /// Returns the pids of the running nodes' supervisors, by node name.

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use firedrill_core::base::{RunClock, lock};
@@ -183,6 +183,22 @@ impl Disks {
         })?;
         let _ = journal.done(seq);
         Ok(())
+    }
+
+    /// See [`FuseDisks::detach`](crate::FuseDisks::detach). Blocks.
+    pub(super) fn detach(&self, node: &str, journal: &Journal) -> Result<(PathBuf, SystemTime), BackendError> {
+        let mounted = lock(&self.mounted)
+            .get(node)
+            .map(|it| (Arc::clone(it.disk.disk()), it.spec.backing.clone()));
+        let (disk, backing) =
+            mounted.ok_or_else(|| BackendError::Limit(format!("node `{node}` has no mounted disk")))?;
+        disk.flush()
+            .map_err(BackendError::os(&format!("write back the disk of node `{node}`")))?;
+        self.unmount(node, journal)?;
+        Ok((
+            backing,
+            self.faults(node)?.first_ready().unwrap_or(SystemTime::UNIX_EPOCH),
+        ))
     }
 
     /// Unmounts all disks and returns the errors. Blocks.

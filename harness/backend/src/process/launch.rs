@@ -43,6 +43,7 @@ impl ProcessBackend {
             args: spec.args.clone(),
             env,
             dir: spec.dir.clone().into(),
+            disk: spec.disk.as_ref().map(|it| it.mount.clone().into()),
             namespaces: self.namespaces().map(|it| it.entry(&spec.name)).transpose()?,
             origin: self.config.clock.origin_monotonic_ns(),
             ends_with_first: false,
@@ -65,7 +66,10 @@ impl ProcessBackend {
             .await?;
         let log = NodeLog::new(&self.config.logs, &spec.name).map_err(failed)?;
         std::fs::create_dir_all(&spec.dir).map_err(failed)?;
-        let launch = self.launch_request(spec)?;
+        let mut launch = self.launch_request(spec)?;
+        self.assertions
+            .redirect(&spec.name, &self.config.logs, &mut launch.env)
+            .map_err(failed)?;
         let (errors, log_from) = (log.append().map_err(failed)?, log.len());
         let at = self.config.clock.now();
         let spawned = tokio::task::spawn_blocking(move || {

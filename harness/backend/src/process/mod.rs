@@ -4,6 +4,7 @@
 //! namespaces and a packet network (see `crate::namespace`). Otherwise nodes share the host's network and are connected
 //! by TCP proxies (see [`crate::link_net`]).
 
+mod assertions;
 mod backend;
 mod bypass;
 mod child;

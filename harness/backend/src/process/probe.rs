@@ -22,18 +22,22 @@ pub fn namespaces_unavailable() -> Option<&'static str> {
 }
 
 fn try_namespaces() -> io::Result<()> {
-    let (holder, _switch) = Holder::start(&IsolationSpec {
-        nodes: vec!["n1".to_owned(), "n2".to_owned()],
-        clients: vec!["all".to_owned()],
-        shared_loopback: true,
-        egress: Vec::new(),
-    })?;
+    let (holder, _switch) = Holder::start(
+        &IsolationSpec {
+            nodes: vec!["n1".to_owned(), "n2".to_owned()],
+            clients: vec!["all".to_owned()],
+            shared_loopback: true,
+            egress: Vec::new(),
+        },
+        false,
+    )?;
     let launch = Launch {
         ends_with_first: false,
         program: "/bin/sh".into(),
         args: Vec::new(),
         env: BTreeMap::new(),
         dir: "/".into(),
+        disk: None,
         namespaces: Some(holder.entry(0)),
         origin: 0,
     };

@@ -24,6 +24,7 @@ use nix::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    disk::syncfs,
     helper::{Channel, Context as _, HELPER, Helper, helper},
     namespace::{self, NodeEntry},
     node::Exit,
@@ -44,6 +45,8 @@ pub(super) struct Launch {
     pub(super) args: Vec<String>,
     pub(super) env: BTreeMap<String, String>,
     pub(super) dir: OsString,
+    /// Where the node's FUSE disk is mounted.
+    pub(super) disk: Option<OsString>,
     pub(super) namespaces: Option<NodeEntry>,
     /// The origin of the run clock, in nanoseconds of `CLOCK_MONOTONIC`.
     pub(super) origin: u64,
@@ -115,17 +118,28 @@ fn start(channel: &Channel, launch: &Launch) -> io::Result<Pid> {
     command.args(&launch.args).env_remove(HELPER).envs(&launch.env);
     command.current_dir(&launch.dir).stdin(Stdio::null()).process_group(0);
     let channel = channel.try_clone()?;
+    let ((from_child, to_parent), has_disk) = (Channel::pair()?, launch.disk.is_some());
     // SAFETY: a helper has one thread at this point, so the child may allocate.
     unsafe {
         command.pre_exec(move || {
             let pid = procfs::own_host_pid()?;
             channel.send(&Report::Forked { supervisor, pid })?;
             lower_priority(NICE);
+            let warn =
+                |error| eprintln!("firedrill: seccomp is unavailable ({error}), so sync and syncfs persist nothing");
+            let listener = has_disk.then(syncfs::intercept).and_then(|it| it.map_err(warn).ok());
+            to_parent.send_with(&(), listener.map(Into::into).as_slice())?;
             prctl::set_pdeathsig(Signal::SIGKILL)?;
             if isolated { namespace::mount_proc() } else { Ok(()) }
         });
     }
-    Ok(Pid::from_raw(command.spawn()?.id().cast_signed()))
+    let first = Pid::from_raw(command.spawn()?.id().cast_signed());
+    // Closes the child's end, in case it was killed before it sent anything.
+    drop(command);
+    if let Some((listener, mount)) = from_child.receive_with::<()>()?.1.pop().zip(launch.disk.clone()) {
+        std::thread::Builder::new().spawn(move || syncfs::forward(&listener.into(), mount.as_ref()))?;
+    }
+    Ok(first)
 }
 
 /// Reaps children until none is left.

@@ -51,6 +51,7 @@ pub fn disk_of(dir: &Path) -> DiskSpec {
     DiskSpec {
         mount: dir.join("disk"),
         backing: dir.join("durable"),
+        writeback: std::time::Duration::MAX,
         honour_fsync: true,
     }
 }

@@ -99,6 +99,14 @@ impl Class {
         headline: true,
         ..ClassInfo::DEFAULT
     });
+    /// Reading, writing or conditionally replacing the value of a key.
+    pub const Register: Self = Self::new(&ClassInfo {
+        rank: 205,
+        name: "register",
+        description: "a read, write or compare-and-set of one key",
+        headline: true,
+        ..ClassInfo::DEFAULT
+    });
     /// A generic request for which only success or failure is known.
     pub const Request: Self = Self::new(&ClassInfo {
         rank: 210,
@@ -133,6 +141,7 @@ impl Class {
                 Class::Send,
                 Class::Deliver,
                 Class::Put,
+                Class::Register,
                 Class::Request,
                 Class::Write,
             ];

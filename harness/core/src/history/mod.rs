@@ -6,6 +6,7 @@
 //!
 //! An extension adds its own events with [`register_payload!`], and interprets them with a [`HistoryExtension`].
 
+mod assertion;
 mod audit;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -39,6 +40,7 @@ pub mod raw;
 mod reader;
 mod reads;
 mod recorder;
+mod register;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod synthetic;
@@ -55,6 +57,7 @@ pub use crate::{
     base::{Class, ClassInfo, Trigger},
     plan::Guarantee,
 };
+pub use assertion::NodeAssertions;
 pub use audit::Totals;
 pub use builder::{HistoryBuilder, Observer};
 pub use codec::RecordError;
@@ -83,6 +86,7 @@ pub use reader::{
 };
 pub use reads::{Found, StoredRead};
 pub use recorder::{Recorder, RecorderLimits, Subscription};
+pub use register::{FinalValue, RegisterCall, RegisterOperation, RegisterReply};
 pub use thresholds::{min_recovered_sessions, p99_max_ms};
 pub use trace_context::{TraceContext, TraceIds};
 pub use view::{History, SessionUpdate, SystemView};

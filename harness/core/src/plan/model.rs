@@ -90,6 +90,12 @@ pub enum Start {
         event: WhenEvent,
         /// Timeout for the event.
         timeout_ms: u64,
+        /// The pause between the event and the step.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        delay_ms: Option<u64>,
+        /// Whether the timeout counts as the event.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        start_on_timeout: bool,
     },
 }
 
@@ -101,6 +107,12 @@ pub enum WhenEvent {
     LeaderElected,
     /// The steady-state conditions hold again.
     Steady,
+    /// The previous step's fault has taken effect, or its migration has ended.
+    Injected,
+    /// All earlier faults have ended. A node that was killed is then ready again, but may not have caught up.
+    Healed,
+    /// All earlier faults have ended, the steady-state conditions hold, and every replica has caught up.
+    Recovered,
 }
 
 impl<System, Load, Fault> Plan<System, Load, Fault> {
@@ -118,7 +130,9 @@ impl<System, Load, Fault> Plan<System, Load, Fault> {
         for step in &self.steps {
             now = match step.at {
                 Start::At { ms } => now.max(ms),
-                Start::When { timeout_ms, .. } => now.saturating_add(timeout_ms),
+                Start::When {
+                    timeout_ms, delay_ms, ..
+                } => now.saturating_add(timeout_ms).saturating_add(delay_ms.unwrap_or(0)),
             };
             end = end.max(now.saturating_add(step.duration_ms));
         }

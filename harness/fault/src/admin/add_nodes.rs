@@ -33,6 +33,7 @@ impl FaultKind for AddNodes {
         example: "add_nodes: { nodes: [n4] }",
         ..PLACEMENT_OPERATION
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Migration.variant(2, "{ nodes: [$spare], timeout: 3m }")];
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         check_node_list(&self.nodes, topology)?;

@@ -41,6 +41,7 @@ impl FaultKind for MoveReplica {
         example: "move_replica: { shard: 0, to: all }",
         ..PLACEMENT_OPERATION
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Migration.variant(2, "{ shard: 0, to: { node: $spare } }")];
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         target::check(&self.from(), topology)?;

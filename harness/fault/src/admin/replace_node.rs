@@ -33,6 +33,7 @@ impl FaultKind for ReplaceNode {
         needs: &[capability::EXEC, capability::REMOVE_MEMBERS],
         heals: false,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::DiskLoss.variant(2, "{ on: $node, timeout: 3m }")];
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         if let (Some(node), Some(external)) = (&self.with, &topology.external)

@@ -52,6 +52,7 @@ impl FaultKind for RollingRestart {
         needs: &[Capability::PROCESSES, capability::LOAD],
         heals: false,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Migration.variant(2, "{ gate: none, timeout: 5m }")];
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         self.options().check(topology)

@@ -53,6 +53,10 @@ impl FaultKind for TransferLeader {
         needs: &[capability::LEADER_TRANSFER, capability::OBSERVE],
         heals: false,
     };
+    const VARIANTS: &'static [Variant] = &[
+        Impact::Migration.variant(4, "{ to: any_follower }"),
+        Impact::Migration.variant(2, "{ shard: 0, to: any_follower }"),
+    ];
 
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
         let has_options = self.interrupt.is_some() || self.expect_outcome.is_some() || self.timeout.is_some();

@@ -40,6 +40,7 @@ impl FaultKind for Disconnect {
         needs: &[capability::SESSIONS],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Degradation.variant(2, "{ share: 0.5 }")];
     const LABEL: Option<&'static str> = Some("client disconnect");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

@@ -25,6 +25,7 @@ impl FaultKind for PauseClients {
         needs: &[capability::SESSIONS],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Degradation.variant(1, "{ share: 0.3 }")];
     const LABEL: Option<&'static str> = Some("client pause");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

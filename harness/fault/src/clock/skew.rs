@@ -28,6 +28,10 @@ impl FaultKind for ClockSkew {
         needs: &[Capability::WALL_CLOCK],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[
+        Impact::Degradation.variant(1, "{ target: $node, offset: +5m }"),
+        Impact::Degradation.variant(1, "{ target: $node, offset: -5m }"),
+    ];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let (offset, footprint) = (self.offset, context.on_running(&self.target)?);

@@ -32,6 +32,7 @@ impl FaultKind for DiskDelay {
         needs: &[Capability::FUSE_DISK],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Degradation.variant(1, "{ target: $node, delay: 300ms }")];
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         SpecError::check_duration("delay", self.delay, DELAY_MAX)?;

@@ -30,6 +30,8 @@ impl FaultKind for DiskError {
         needs: &[Capability::FUSE_DISK],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] =
+        &[Impact::Corruption.variant(2, "{ target: $node, percent: 30, calls: [write, fsync] }")];
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         SpecError::check_count("percent", self.percent, 100)?;

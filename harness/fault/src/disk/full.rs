@@ -25,6 +25,7 @@ impl FaultKind for DiskFull {
         needs: &[Capability::FUSE_DISK],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Corruption.variant(1, "{ target: $node }")];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         super::Impair(DiskFault::Full).on(&self.target, context)

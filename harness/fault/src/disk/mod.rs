@@ -1,9 +1,11 @@
 //! Faults of the nodes' FUSE disks.
 
+mod corrupt;
 mod delay;
 mod error;
 mod full;
 
+pub use corrupt::CorruptFile;
 pub use delay::DiskDelay;
 pub use error::DiskError;
 pub use full::DiskFull;

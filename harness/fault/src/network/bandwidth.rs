@@ -34,6 +34,8 @@ impl FaultKind for Bandwidth {
         needs: &[Capability::BANDWIDTH],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] =
+        &[Impact::Degradation.variant(1, "{ from: all, to: all, bytes_per_second: 20000 }")];
     const LABEL: Option<&'static str> = Some("bandwidth limit");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

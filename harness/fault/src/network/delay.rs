@@ -33,6 +33,8 @@ impl FaultKind for Delay {
         needs: &[Capability::DELAY],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] =
+        &[Impact::Degradation.variant(2, "{ from: all, to: all, delay: 200ms, jitter: 100ms }")];
     const LABEL: Option<&'static str> = Some("network delay");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

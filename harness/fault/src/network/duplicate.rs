@@ -26,6 +26,7 @@ impl FaultKind for Duplicate {
         needs: &[Capability::PACKETS],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Degradation.variant(1, "{ from: all, to: all, percent: 30 }")];
     const LABEL: Option<&'static str> = Some("packet duplication");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

@@ -29,6 +29,10 @@ impl FaultKind for Isolate {
         needs: &[],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[
+        Impact::Partition.variant(8, "{ target: $node, plane: peer }"),
+        Impact::Partition.variant(2, "{ target: $node, plane: all }"),
+    ];
     const LABEL: Option<&'static str> = Some("network isolation");
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {

@@ -33,6 +33,7 @@ impl FaultKind for Loss {
         needs: &[],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Degradation.variant(2, "{ from: all, to: all, percent: 20 }")];
     const LABEL: Option<&'static str> = Some("packet loss");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

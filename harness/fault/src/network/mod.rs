@@ -3,6 +3,7 @@
 mod bandwidth;
 mod connections;
 mod delay;
+mod dns;
 mod duplicate;
 mod error;
 mod flap;
@@ -19,6 +20,7 @@ mod until_repaired;
 pub use bandwidth::Bandwidth;
 pub use connections::Connections;
 pub use delay::Delay;
+pub use dns::Dns;
 pub use duplicate::Duplicate;
 pub use flap::Flap;
 pub use isolate::Isolate;

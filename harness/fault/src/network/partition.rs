@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use firedrill_backend::Endpoint;
+use rand::seq::SliceRandom as _;
 
 use super::rules::SetRules;
 use crate::prelude::*;
 
-/// A network partition. Set exactly one of `groups`, `from` with `to`, and `all_nodes`.
+/// A network partition. Set exactly one of `groups`, `from` with `to`, `all_nodes`, `bridge` and `ring`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Partition {
@@ -21,6 +22,12 @@ pub struct Partition {
     /// Cuts every node off from every other. On the client plane, cuts clients off from every node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub all_nodes: bool,
+    /// Splits the other nodes into two halves that cannot reach each other. This target still reaches both.
+    pub bridge: Option<Target>,
+    /// Puts four or more nodes in a ring, in a random order. Each reaches only enough neighbours for a majority, and no
+    /// two see the same one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ring: bool,
     /// Network plane to affect.
     #[serde(default)]
     pub plane: Plane,
@@ -39,6 +46,10 @@ enum PartitionShape<'a> {
     OneWay(&'a Target, &'a Target),
     /// Every node is isolated.
     AllNodes,
+    /// Two halves that only this target connects.
+    Bridge(&'a Target),
+    /// Overlapping majorities.
+    Ring,
 }
 
 impl Partition {
@@ -68,6 +79,25 @@ impl Partition {
                 (context.rules(self.plane, rule, is_cut)?, from)
             }
             PartitionShape::AllNodes => (context.rules(self.plane, rule, |_, _| true)?, context.all_nodes()),
+            PartitionShape::Bridge(bridge) => {
+                let (bridge, mut others) = (context.nodes(bridge)?, context.all_nodes());
+                others.retain(|it| !bridge.contains(it));
+                let half = others.len() / 2;
+                (
+                    cut_places(context, rule, others, |a, b| (a < half) != (b < half))?,
+                    Vec::new(),
+                )
+            }
+            PartitionShape::Ring => {
+                let nodes = context.all_nodes();
+                let (count, reach) = (nodes.len(), (nodes.len() / 2).div_ceil(2));
+                (
+                    cut_places(context, rule, nodes, |a, b| {
+                        a.abs_diff(b).min(count - a.abs_diff(b)) > reach
+                    })?,
+                    Vec::new(),
+                )
+            }
         };
         Ok((rules, Footprint { affected, ..footprint }))
     }
@@ -77,6 +107,23 @@ impl Partition {
     /// # Errors
     /// Fails unless exactly one shape is specified and it is valid.
     fn shape(&self) -> Result<PartitionShape<'_>, SpecError> {
+        let named = self
+            .bridge
+            .as_ref()
+            .map(PartitionShape::Bridge)
+            .or(self.ring.then_some(PartitionShape::Ring));
+        if let Some(shape) = named {
+            let alone = Self {
+                bridge: self.bridge.clone(),
+                ring: self.bridge.is_none(),
+                reject: self.reject,
+                ..Self::default()
+            };
+            return match *self == alone {
+                true => Ok(shape),
+                false => SpecError::invalid("`bridge` and `ring` combine only with `reject`; remove the other keys"),
+            };
+        }
         match (&self.groups, &self.from, &self.to, self.all_nodes) {
             (Some(groups), None, None, false)
                 if groups.contains(&Target::Minority) && groups.contains(&Target::Majority) =>
@@ -101,10 +148,28 @@ impl Partition {
             },
             (None, None, None, true) => Ok(PartitionShape::AllNodes),
             _ => SpecError::invalid(
-                "a partition needs exactly one of `groups: [..]`, `from` with `to`, and `all_nodes: true`",
+                "a partition needs exactly one of `groups: [..]`, `from` with `to`, `all_nodes`, `bridge` and `ring`",
             ),
         }
     }
+}
+
+/// Shuffles `nodes`, and cuts each pair whose places satisfy `is_cut`.
+fn cut_places(
+    context: &mut ResolveContext<'_>,
+    rule: LinkRule,
+    mut nodes: Vec<NodeName>,
+    is_cut: impl Fn(usize, usize) -> bool,
+) -> Result<(SetRules, Footprint), SpecError> {
+    nodes.shuffle(context.rng);
+    let place = |end: &Endpoint| {
+        nodes
+            .iter()
+            .position(|it| matches!(end, Endpoint::Node(name) if name == it))
+    };
+    context.rules(Plane::Peer, rule, |from, to| {
+        place(from).zip(place(to)).is_some_and(|(a, b)| is_cut(a, b))
+    })
 }
 
 register_fault!(Partition);
@@ -113,17 +178,37 @@ impl FaultKind for Partition {
     const INFO: FaultKindInfo = FaultKindInfo {
         name: "partition",
         group: FaultGroup::Network,
-        summary: "blocks traffic between groups of nodes, in one direction, or between all nodes",
+        summary: "blocks traffic between groups of nodes, in one direction, between all, or as a bridge or ring",
         evidence: "a probe byte is blocked in each cut direction while one on an open path arrives; after the heal it \
          arrives",
         example: "partition: { groups: [minority, all] }",
         needs: &[],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[
+        Impact::Partition.variant(4, "{ groups: [minority, all] }"),
+        Impact::Partition.variant(2, "{ from: $node, to: all }"),
+        Impact::Partition.variant(2, "{ from: all, to: $node }"),
+        Impact::Partition.variant(2, "{ all_nodes: true }"),
+        Impact::Partition.variant(1, "{ bridge: $node }"),
+        Impact::Partition.variant(2, "{ ring: true }"),
+    ];
     const LABEL: Option<&'static str> = Some("network partition");
 
-    fn check(&self, _: &Topology) -> Result<(), SpecError> {
-        self.shape()?;
+    fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+        let (count, needed) = (
+            topology.nodes.len(),
+            match self.shape()? {
+                PartitionShape::Bridge(_) => 3,
+                PartitionShape::Ring => 4,
+                _ => 0,
+            },
+        );
+        if count < needed {
+            return SpecError::invalid(format!(
+                "this partition needs {needed} nodes, but there are {count}; use `isolate`"
+            ));
+        }
         if self.reject && self.plane != Plane::Peer {
             return SpecError::invalid(format!(
                 "`reject` works only between nodes: remove `plane: {}`, or use `reset` for clients",
@@ -140,7 +225,7 @@ impl FaultKind for Partition {
 
     fn targets(&self) -> Vec<&Target> {
         let groups = self.groups.iter().flatten();
-        groups.chain(&self.from).chain(&self.to).collect()
+        groups.chain(&self.from).chain(&self.to).chain(&self.bridge).collect()
     }
 
     fn plane(&self) -> Option<Plane> {

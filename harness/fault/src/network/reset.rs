@@ -28,6 +28,10 @@ impl FaultKind for Reset {
         needs: &[Capability::CONNECTIONS],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[
+        Impact::Partition.variant(1, "{ from: all, to: all }"),
+        Impact::Degradation.variant(1, "{ from: all, to: all, plane: client }"),
+    ];
     const LABEL: Option<&'static str> = Some("connection resets");
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {

@@ -28,6 +28,7 @@ impl FaultKind for Evict {
         example: "evict: { on: leader }",
         ..POD_OPERATION
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Migration.variant(2, "{ on: $node }")];
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         self.common().check_procedure(&["evict", "start"])

@@ -34,6 +34,7 @@ impl FaultKind for RollingUpdate {
         example: "rolling_update: { image: \"etcd:3.5\" }",
         ..POD_OPERATION
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Migration.variant(2, "{ timeout: 5m }")];
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {
         if self.undo && self.image.is_some() {

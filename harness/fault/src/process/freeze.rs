@@ -22,6 +22,7 @@ impl FaultKind for Freeze {
         needs: &[Capability::FREEZE],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Down.variant(4, "$node")];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let mut footprint = context.on_running(&self.0)?;

@@ -20,6 +20,7 @@ impl FaultKind for Kill {
         needs: &[Capability::PROCESSES],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Down.variant(4, "$nodes")];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         take_down(Shutdown(NodeSignal::Kill), &self.0, context)

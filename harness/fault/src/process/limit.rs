@@ -34,6 +34,7 @@ impl FaultKind for Limit {
         needs: &[Capability::LIMITS],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Degradation.variant(1, "{ target: $node, cpu_percent: 5 }")];
     const LABEL: Option<&'static str> = Some("resource limit");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

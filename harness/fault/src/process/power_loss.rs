@@ -22,6 +22,7 @@ impl FaultKind for PowerLoss {
         needs: &[Capability::PROCESSES, Capability::VOLATILE_DISK],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::PowerLoss.variant(8, "$nodes")];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         take_down(self.clone(), &self.0, context)

@@ -20,6 +20,7 @@ impl FaultKind for Stop {
         needs: &[Capability::PROCESSES],
         heals: true,
     };
+    const VARIANTS: &'static [Variant] = &[Impact::Down.variant(1, "$nodes")];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         take_down(Shutdown(NodeSignal::Term), &self.0, context)
