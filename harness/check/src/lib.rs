@@ -10,6 +10,8 @@
 //! | divergent-order, sender-reorder, causal-reorder | observers disagree on the order; FIFO order is violated; causal order is violated |
 //! | stream-regress, stream-gap, bad-resume, false-current | a device's stream goes back; skips; resumes at the wrong cursor; wrongly reports being up to date |
 //! | own-device-staleness | a message is missing on another device of its sender |
+//! | linearizable | no single copy of a register could have given the results |
+//! | node-assertion | an assertion in a node's own code fails |
 //! | ownership | a node serves a shard that moved away, or no node serves it |
 //! | consensus | a term has two leaders, a committed entry is lost, or replicas diverge |
 //! | liveness | there is no progress after the last heal |
@@ -31,6 +33,7 @@ mod delivery;
 pub mod describe;
 mod durability;
 mod guarantee;
+pub mod linearizable;
 mod ordering;
 mod registry;
 #[cfg(any(test, feature = "testing"))]

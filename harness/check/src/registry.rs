@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use firedrill_core::registry::{inventory, merge};
 
-use crate::{availability, checker::Checker, cluster, delivery, durability, ordering, validity};
+use crate::{availability, checker::Checker, cluster, delivery, durability, linearizable, ordering, validity};
 
 const BUILT_IN: &[&dyn Checker] = &[
     &durability::lost_acked::LostAcked,
@@ -26,8 +26,10 @@ const BUILT_IN: &[&dyn Checker] = &[
     &delivery::bad_resume::BadResume,
     &delivery::false_current::FalseCurrent,
     &delivery::own_device_staleness::OwnDeviceStaleness,
+    &linearizable::Linearizable,
     &cluster::ownership::Ownership,
     &cluster::consensus::Consensus,
+    &validity::node_assertion::NodeAssertion,
     &availability::liveness::Liveness,
     &availability::node_recovery::NodeRecovery,
     &availability::blast_radius::BlastRadius,

@@ -4,6 +4,7 @@ mod blast_radius;
 mod live;
 mod node_recovery;
 mod ownership;
+mod registers;
 mod restore;
 
 use std::{
@@ -145,6 +146,8 @@ fn valid_history_passes_all_exercised_checks() {
         [
             "bad-resume",
             "blast-radius",
+            "linearizable",
+            "node-assertion",
             "node-recovery",
             "own-device-staleness",
             "ownership",
@@ -656,6 +659,7 @@ fn every_check_has_a_negative_test() {
     let mut covered: BTreeSet<&str> = VIOLATIONS.iter().chain(INCONCLUSIVE).map(|(name, _)| *name).collect();
     covered.insert("own-device-staleness");
     covered.extend(ownership::COVERED);
+    covered.extend(registers::COVERED);
     covered.extend(blast_radius::COVERED);
     covered.extend(node_recovery::COVERED);
     for checker in all() {

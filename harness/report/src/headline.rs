@@ -4,7 +4,7 @@ use firedrill_check::{Checker as _, LostAcked};
 use firedrill_check::{DataLoss, Verdict};
 use firedrill_core::{
     base::Exit,
-    history::{Class, History},
+    history::{Class, FinalValue, History},
 };
 use firedrill_recovery::{ALL_CLIENTS, Measurement, RUN, Row};
 use serde::Serialize;
@@ -133,7 +133,7 @@ pub(crate) fn full_recovery(analysis: &RunAnalysis) -> Vec<String> {
 pub(crate) fn is_main_class(history: &History, class: &str) -> bool {
     // In a load that consists mostly of another class, its own operations are too few to measure.
     let mut loads = history.plan().loads.iter();
-    matches!(class, "send" | "deliver" | "put" | "request")
+    matches!(class, "send" | "deliver" | "put" | "register" | "request")
         || loads.any(|load| load.class.name() == class && load.measured_class() == load.class)
 }
 
@@ -258,7 +258,14 @@ fn loss_verdict(analysis: &RunAnalysis) -> Option<Verdict> {
 /// Returns the counts of acknowledged and lost writes, or the reason why data loss was not checked.
 pub(crate) fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str> {
     let loss = analysis.data_loss();
-    if loss.acknowledged == 0 {
+    let mut registers = analysis
+        .history
+        .systems
+        .values()
+        .flat_map(|it| it.events::<FinalValue>());
+    if loss.acknowledged == 0 && registers.next().is_some() {
+        Err("registers are overwritten, so a lost write shows in the check `linearizable` instead")
+    } else if loss.acknowledged == 0 {
         Err("no write that can be read back was acknowledged")
     } else if crate::validity::driver_failure(&analysis.history).is_some() {
         Err("the driver failed")

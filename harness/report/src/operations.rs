@@ -205,7 +205,7 @@ impl<'a> SystemIndex<'a> {
 /// Returns the last attempts of user-facing operations.
 fn requests(system: &SystemView) -> impl Iterator<Item = Attempt<'_>> + Clone {
     let last = system.attempts().filter(|op| op.last && op.outcome != Outcome::Shed);
-    last.filter(|op| matches!(op.class, Class::Send | Class::Put | Class::Request))
+    last.filter(|op| matches!(op.class, Class::Send | Class::Put | Class::Register | Class::Request))
 }
 
 /// Returns when an admin operation began and ended.

@@ -160,6 +160,9 @@ pub struct CommandSpec {
     /// The kind of emulated disk that each node gets, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskKind>,
+    /// How long data stays dirty on it without an fsync, if not for the default time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writeback_ms: Option<u64>,
     /// Set if the client port uses TLS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,

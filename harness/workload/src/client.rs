@@ -7,11 +7,12 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use firedrill_core::history::{ErrorCode, Outcome, ReadItem};
+use firedrill_core::history::{ErrorCode, Outcome, ReadItem, RegisterCall, RegisterReply};
 
 use crate::{
     balancer::{Balancer, Route},
     messaging::SessionClient,
+    spec::ReadMode,
 };
 
 /// Why an attempt failed.
@@ -114,6 +115,17 @@ pub struct Put {
     pub body: Bytes,
 }
 
+/// An operation on a register.
+#[derive(Clone, Debug)]
+pub struct RegisterRequest {
+    /// ASCII letters, digits, `:` and `-`. A key does not exist before its first write.
+    pub key: String,
+    /// What to do.
+    pub call: RegisterCall,
+    /// The kind of read, if it is one.
+    pub mode: ReadMode,
+}
+
 /// Receives a consumed message: its log, its body, and its position if the broker reports one.
 pub type MessageSink = Box<dyn Fn(String, &[u8], Option<u64>) + Send + Sync>;
 
@@ -138,8 +150,8 @@ pub trait Consumer: Send + Sync {
 
 /// A client of a system that stores items or serves requests.
 ///
-/// Implement either `put` and `read`, or `request`; by default they fail. A client without `put` has nothing to fence,
-/// so its `fence` just succeeds.
+/// Implement `put` and `read`, `register`, or `request`; by default they fail. A client without `put` has nothing to
+/// fence, so its `fence` just succeeds.
 #[async_trait]
 pub trait OpClient: Send + Sync + 'static {
     /// Returns the shards to probe, named as in [`firedrill_core::history::Operation::shard`]. If empty, one probe
@@ -206,6 +218,19 @@ pub trait OpClient: Send + Sync + 'static {
     /// Appends an item and returns its position in the log, if the system reports one.
     async fn put(&self, _put: &Put, _route: &Route) -> AttemptResult<Option<u64>> {
         unsupported("put")
+    }
+
+    /// Prepares for [`OpClient::register`] with these kinds of read. Called once, before [`OpClient::set_up`].
+    ///
+    /// # Errors
+    /// Returns what the client lacks.
+    fn enable_registers(&self, _modes: &[ReadMode]) -> Result<(), String> {
+        Err("the client has no registers; use a `put` load".to_owned())
+    }
+
+    /// Reads, writes or conditionally replaces the value of a key.
+    async fn register(&self, _request: &RegisterRequest, _route: &Route) -> AttemptResult<RegisterReply> {
+        unsupported("register")
     }
 
     /// Sends a generic request.

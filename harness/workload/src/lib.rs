@@ -50,7 +50,9 @@ pub use noop::NoopWorkload;
 pub use pause::PauseControl;
 pub use retry::{RetryBudget, back_off};
 pub use schedule::{MergedSchedules, Schedule, ScheduleError};
-pub use spec::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
+pub use spec::{
+    LoadSpec, ProbeSpec, PutSettings, ReadMode, RegisterSettings, RequestSpec, RetrySpec, ScheduleSpec, StepSpec,
+};
 pub use stall::{STALL_MIN, StallWatch};
 pub use stats::WorkloadStats;
 pub use user_tracker::{UserTracker, UserTrackers};

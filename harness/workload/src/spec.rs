@@ -2,8 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::history::Class;
-use serde::{Deserialize, Serialize};
+use firedrill_core::{
+    base::{HumanDuration, SettingsError, parse_settings},
+    history::Class,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 /// One load on one system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -38,9 +42,66 @@ pub struct LoadSpec {
     /// Request settings; `None` for classes other than `request`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<RequestSpec>,
-    /// The further settings of a registered kind of load. The workload rejects those that it does not know.
+    /// The further settings of its kind of load. The workload rejects those that it does not know.
     #[serde(flatten)]
     pub settings: serde_json::Map<String, serde_json::Value>,
+}
+
+impl LoadSpec {
+    /// Parses the further settings.
+    ///
+    /// # Errors
+    /// Returns the first invalid key or value.
+    pub fn settings<T: DeserializeOwned>(&self) -> Result<T, SettingsError> {
+        parse_settings(&self.settings.clone().into())
+    }
+
+    /// Replaces the further settings with the fields of a struct.
+    pub fn set_settings(&mut self, settings: &impl Serialize) {
+        self.settings = serde_json::json!(settings).as_object().cloned().unwrap_or_default();
+    }
+}
+
+/// The further settings of a `put` load.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PutSettings {
+    /// The pause between two reads of a whole log during the load.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub read_every: Option<HumanDuration>,
+}
+
+/// A load on registers: half reads, a quarter writes and a quarter compare-and-sets.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RegisterSettings {
+    /// Number of keys in use at a time. Defaults to 4.
+    pub keys: u32,
+    /// Number of operations after which a key is replaced by a new one. The cost of the check can grow exponentially
+    /// with it. Defaults to 50.
+    pub operations_per_key: u32,
+    /// The kind of read to ask for: `linearizable` (the default) or `local`. The check is the same for both.
+    pub reads: ReadMode,
+}
+
+impl Default for RegisterSettings {
+    fn default() -> Self {
+        Self {
+            keys: 4,
+            operations_per_key: 50,
+            reads: ReadMode::Linearizable,
+        }
+    }
+}
+
+/// The kind of read that a client asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum ReadMode {
+    /// The strongest that the system offers.
+    Linearizable,
+    /// One that a replica answers from its own copy, such as etcd's serializable read or a direct get in NATS.
+    Local,
 }
 
 /// The contents of a request. Each client uses the fields that apply to it.

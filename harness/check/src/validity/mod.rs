@@ -2,4 +2,5 @@
 
 pub(crate) mod assumptions;
 pub(crate) mod coverage;
+pub(crate) mod node_assertion;
 pub(crate) mod node_exit;

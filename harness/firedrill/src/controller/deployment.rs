@@ -7,7 +7,7 @@ use std::{
 };
 
 use firedrill_backend as backend;
-use firedrill_backend::{Backend, BackendConfig, Direction, LinkRule, journal::Journal};
+use firedrill_backend::{Backend, BackendConfig, Capability, Direction, LinkRule, journal::Journal};
 use firedrill_core::{
     base::{RngStreams, RunClock, boxed},
     history::{Event, GroupStatus, HarnessEvent, HarnessKind, Recorder},
@@ -99,6 +99,13 @@ impl Deployment {
         }
         if plan::shifts_clocks(plan, &spec.name) {
             backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
+        }
+        if plan
+            .steps
+            .iter()
+            .any(|it| it.system == spec.name && it.fault.needs().contains(&Capability::DNS))
+        {
+            backend.name_server()?.enable();
         }
         let processes = tokio::spawn(record_processes(Arc::clone(&backend), context.clone()));
         let mut system = crate::plan::build_system(spec, plan.seed, program)?;
@@ -341,6 +348,7 @@ impl Deployment {
         self.stop_observing.send_replace(true);
         while self.observers.join_next().await.is_some() {}
         self.engine.record_recovery_sources();
+        self.engine.record_unread_damage();
         let mut teardown = self.backend.tear_down().await;
         // A start that was in progress when the run stopped finds the backend closed. Wait for it, then tear down again
         // to remove any journal entries and resources that it did not undo itself.

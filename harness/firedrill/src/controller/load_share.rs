@@ -40,7 +40,11 @@ pub(super) fn split(plan: &Plan, index: u16) -> (Vec<LoadSpec>, Vec<LoadShare>) 
         _ => (0, "", false),
     };
     // Every run uses the same item IDs, so an earlier run's items would hide lost writes.
-    if is_attached && own.iter().any(|load| [Class::Put, Class::Send].contains(&load.class)) {
+    if is_attached
+        && own
+            .iter()
+            .any(|load| [Class::Put, Class::Register, Class::Send].contains(&load.class))
+    {
         let scope = format!("{}-", unique_run("run"));
         for load in &mut own {
             load.request.get_or_insert_default().key_scope.clone_from(&scope);

@@ -8,7 +8,7 @@ use std::{
 /// The default parent of run directories, relative to the working directory.
 pub const RUNS_DIR: &str = "runs";
 /// The subdirectory of a run that holds the nodes' own directories.
-pub(super) const NODE_DATA: &str = "systems";
+pub const NODE_DATA: &str = "systems";
 /// Maximum number of directories for one scenario and seed.
 const NUMBERS_MAX: u32 = 10_000;
 /// Maximum number of run directories kept for one test.

@@ -42,6 +42,10 @@ pub(super) struct StepRunner<'a> {
     tasks: JoinSet<TaskResult>,
     /// Since when the next step has been waiting for replicas.
     waiting_since: Option<Nanos>,
+    /// When the next step's event occurred.
+    triggered_at: Option<Nanos>,
+    /// When an injection or a heal last ended.
+    changed_at: Nanos,
 }
 
 /// The result of an injection or heal task.
@@ -74,6 +78,8 @@ impl<'a> StepRunner<'a> {
             heals: BTreeMap::new(),
             tasks: JoinSet::new(),
             waiting_since: None,
+            triggered_at: None,
+            changed_at: began,
         }
     }
 
@@ -126,30 +132,56 @@ impl<'a> StepRunner<'a> {
         self.pending.is_empty() && self.heals.is_empty() && self.tasks.is_empty()
     }
 
+    fn is_healed(&self) -> bool {
+        self.tasks.is_empty() && self.run.deployments.iter().all(|it| it.engine.active().is_empty())
+    }
+
     fn begin_due(&mut self) -> Result<(), Halt> {
         while let Some(step) = self.pending.front() {
             let now = self.run.clock.now();
             match step.at {
                 Start::At { ms } if self.began.plus(Duration::from_millis(ms)) > now.plus(ARM_LEAD_TIME) => break,
                 Start::At { .. } => {}
-                Start::When { event, timeout_ms } => {
-                    if !self.happened(event) {
-                        if now.since(self.before.0) > Duration::from_millis(timeout_ms) {
+                Start::When {
+                    event,
+                    timeout_ms,
+                    delay_ms,
+                    start_on_timeout,
+                } => {
+                    let is_late = now.since(self.before.0) > Duration::from_millis(timeout_ms);
+                    if self.triggered_at.is_none() && (self.happened(event) || (is_late && start_on_timeout)) {
+                        self.triggered_at = Some(now);
+                    }
+                    match self.triggered_at {
+                        Some(at) if now.since(at) >= Duration::from_millis(delay_ms.unwrap_or(0)) => {}
+                        None if is_late => {
                             let text = format!(
                                 "step {}: `{event:?}` did not occur within {timeout_ms} ms of the previous step",
                                 step.id
                             );
                             self.run.note(HarnessKind::NotTriggered, text);
                             self.pending.pop_front();
+                            // The later steps were meant for a system that has recovered.
+                            if event == WhenEvent::Recovered {
+                                self.pending.clear();
+                            }
                             continue;
                         }
-                        break;
+                        _ => break,
                     }
                 }
             }
-            if self.must_wait_for_replicas() {
+            let meets_catch_up = matches!(
+                step.at,
+                Start::When {
+                    event: WhenEvent::Healed,
+                    ..
+                }
+            );
+            if !meets_catch_up && self.must_wait_for_replicas() {
                 break;
             }
+            self.triggered_at = None;
             if let Some(step) = self.pending.pop_front() {
                 self.begin(step)?;
             }
@@ -162,9 +194,9 @@ impl<'a> StepRunner<'a> {
     fn must_wait_for_replicas(&mut self) -> bool {
         let (run, now) = (&*self.run, self.run.clock.now());
         let Some(step) = self.pending.front() else { return false };
-        let overlaps = !self.tasks.is_empty() || run.deployments.iter().any(|it| !it.engine.active().is_empty());
+
         let mut targets = run.deployments.iter().filter(|it| it.name == step.system);
-        let is_ready = overlaps || targets.all(Deployment::is_ready_for_fault);
+        let is_ready = !self.is_healed() || targets.all(Deployment::is_ready_for_fault);
         if !is_ready
             && now.since(*self.waiting_since.get_or_insert(now)).as_millis()
                 < run.plan.steady_state.timeout.as_millis().into()
@@ -239,6 +271,7 @@ impl<'a> StepRunner<'a> {
     }
 
     fn on_done(&mut self, done: TaskResult) -> Result<(), Halt> {
+        self.changed_at = self.run.clock.now();
         match done {
             TaskResult::Injected {
                 id,
@@ -286,6 +319,18 @@ impl<'a> StepRunner<'a> {
 
     fn happened(&self, event: WhenEvent) -> bool {
         match event {
+            WhenEvent::Injected => self.outcome_known_at.is_some(),
+            WhenEvent::Healed => self.is_healed(),
+            WhenEvent::Recovered => {
+                self.is_healed()
+                    && self.run.clock.now().since(self.changed_at) >= steady::WINDOW
+                    && self.happened(WhenEvent::Steady)
+                    && self
+                        .run
+                        .deployments
+                        .iter()
+                        .all(|it| it.replicas_caught_up() && it.is_ready_for_fault())
+            }
             WhenEvent::LeaderElected => {
                 let now = self.run.terms();
                 now.iter()

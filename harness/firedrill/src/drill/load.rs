@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use firedrill_core::base::Exit;
+use firedrill_core::{base::Exit, history::RegisterReply};
 use firedrill_report as report;
-use firedrill_workload::items::Closures;
+use firedrill_workload::{
+    client::RegisterRequest,
+    items::{Closures, Failure},
+};
 use serde_json::{Map, Value, json};
 
 use super::{Cluster, Error, Result, Run, builder::text};
@@ -89,6 +92,8 @@ traffic! {
     Request: "request" {}
     /// command, with a key-value client: writes to keys. Defaults to 100 keys.
     Put: "put" { "keys": 100 }
+    /// command, with a key-value client: reads, writes and compare-and-sets, which are checked for linearizability.
+    Registers: "register" {}
 }
 
 impl SendMessages {
@@ -175,6 +180,39 @@ impl Put {
     /// Sets the value size in bytes. Defaults to 256.
     pub fn bytes(self, bytes: u32) -> Self {
         self.with("size", format!("{bytes}B"))
+    }
+}
+
+impl Registers {
+    /// Sets the number of keys in use at a time. Defaults to 4.
+    pub fn keys(self, keys: u32) -> Self {
+        self.with("keys", keys)
+    }
+
+    /// Lets replicas answer reads from their own copies.
+    pub fn local_reads(self) -> Self {
+        self.with("reads", "local")
+    }
+
+    /// Performs each operation with the test's own closure, on any cluster. The closure runs and fails like that of
+    /// [`Operations`](super::Operations). The store must hold none of the keys at first.
+    pub fn through(
+        self,
+        operation: impl AsyncFn(RegisterRequest) -> std::result::Result<RegisterReply, Failure> + Send + Sync + 'static,
+    ) -> impl Traffic {
+        WithClosures(self.entry(), Closures::of_registers(operation))
+    }
+}
+
+struct WithClosures(Value, Closures);
+
+impl Traffic for WithClosures {
+    fn entry(self) -> Value {
+        self.0
+    }
+
+    fn closures(&self) -> Option<Closures> {
+        Some(self.1.clone())
     }
 }
 

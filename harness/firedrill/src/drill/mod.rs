@@ -57,16 +57,17 @@ pub use controller_image::ControllerImage;
 pub use error::{Error, Result};
 pub use fault::Fault;
 pub use firedrill_core::base::StopSignal;
-pub use load::{Load, LoadBuilder, Put, Request, SendMessages, Traffic};
+pub use load::{Load, LoadBuilder, Put, Registers, Request, SendMessages, Traffic};
 pub use operations::Operations;
 pub use recovery::{MeasuredTime, Recovery};
 pub use run::Run;
 
 pub use crate::scenario::ClientKind as Client;
 pub use firedrill_backend::{NodeLimits, Plane};
+pub use firedrill_core::history::{RegisterCall, RegisterReply};
 pub use firedrill_core::target::{ShardRef, Target};
 pub use firedrill_fault::FaultSpec;
-pub use firedrill_workload::items::Failure;
+pub use firedrill_workload::{client::RegisterRequest, items::Failure};
 
 /// Returns a duration of `seconds` seconds.
 #[must_use]

@@ -12,7 +12,7 @@ use firedrill_core::{
 use firedrill_fault::FaultSpec;
 use firedrill_system::capability;
 use firedrill_system::{System, SystemSpec};
-use firedrill_workload::{LoadSpec, ProbeSpec, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
+use firedrill_workload::{LoadSpec, ProbeSpec, PutSettings, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
 use rand::RngExt as _;
 
 use super::{
@@ -172,6 +172,8 @@ fn plan_step(
         (None, Some(when)) => Start::When {
             event: when.event,
             timeout_ms: when.timeout.as_millis(),
+            delay_ms: when.delay.map(|it| it.as_millis()),
+            start_on_timeout: when.start_on_timeout,
         },
         (None, None) => return Err(PlanError::Invalid(format!("step `{id}` needs a time; add `at: 5s`"))),
     };
@@ -295,6 +297,11 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
         }),
         settings: serde_json::Map::new(),
     };
+    if let Some(put) = &load.put {
+        spec.set_settings(&PutSettings {
+            read_every: put.read_every,
+        });
+    }
     if let Some((kind, settings)) = LoadKind::of(class).zip(load.untyped_settings(class)) {
         (kind.plan)(settings, &mut spec).map_err(|error| PlanError::Invalid(error.message))?;
     }

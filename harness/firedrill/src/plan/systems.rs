@@ -116,6 +116,7 @@ fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec 
         peers: own.peers.clone().unwrap_or_default(),
         ready,
         disk: own.disk,
+        writeback_ms: own.writeback.map(|it| it.as_millis()),
         tls: own.tls.as_ref().map(|tls| TlsSpec {
             ca: tls.ca.as_ref().map(|file| Path::new(path).with_file_name(file)),
             server_name: tls.server_name.as_deref().unwrap_or("localhost").to_owned(),

@@ -169,12 +169,22 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
     for step in &plan.steps {
         let when = match step.at {
             Start::At { ms } => seconds(ms),
-            Start::When { event, timeout_ms } => {
+            Start::When {
+                event,
+                timeout_ms,
+                delay_ms,
+                start_on_timeout,
+            } => {
                 let event = match event {
                     WhenEvent::LeaderElected => "a leader is elected",
                     WhenEvent::Steady => "the load is steady",
+                    WhenEvent::Injected => "the previous step takes effect",
+                    WhenEvent::Healed => "all faults have ended",
+                    WhenEvent::Recovered => "the system has recovered",
                 };
-                format!("when {event}, within {}", seconds(timeout_ms))
+                let when = delay_ms.map_or("when".to_owned(), |ms| format!("{} after", seconds(ms)));
+                let limit = if start_on_timeout { "or after" } else { "within" };
+                format!("{when} {event}, {limit} {}", seconds(timeout_ms))
             }
         };
         // A fault serializes as a map with one entry. Show its value as compact JSON.

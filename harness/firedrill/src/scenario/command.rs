@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::base::StopSignal;
+use firedrill_core::base::{HumanDuration, StopSignal};
 use firedrill_system::{DiskKind, DriverNetwork, Isolation, Operations, Release, Role, driver::Credentials};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -70,6 +70,9 @@ pub struct CommandEntry {
     pub peers: Option<String>,
     /// command: gives each node a disk, mounted at `{disk}`, that can simulate power loss. Requires FUSE.
     pub disk: Option<DiskKind>,
+    /// command: with `disk: volatile`, how long a file stays dirty before it is written back without an fsync. Defaults
+    /// to 30s, as in Linux.
+    pub writeback: Option<HumanDuration>,
     /// command: how the process backend separates the nodes. Defaults to namespaces where the host allows them, and
     /// otherwise to proxies.
     pub isolation: Option<Isolation>,

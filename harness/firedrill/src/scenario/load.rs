@@ -178,6 +178,10 @@ impl SendEntry {
 pub struct PutEntry {
     /// Number of keys.
     pub keys: u32,
+    /// Also reads one key's whole log after each such pause, for the checks `stale` and `vanished`. By default, logs are
+    /// read only at the end.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_every: Option<HumanDuration>,
     /// Value size. Defaults to 256B.
     #[serde(default = "message_size")]
     pub size: Size,

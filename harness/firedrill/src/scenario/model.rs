@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{load::LoadEntry, step::Step, system::SystemEntry, units::Name};
+use super::{fault_model::FaultModel, load::LoadEntry, step::Step, system::SystemEntry, units::Name};
 
 /// The version of the scenario format that this build reads.
 pub const VERSION: u32 = 2;
@@ -56,6 +56,9 @@ pub struct Scenario {
     /// The faults to inject, in chronological order.
     #[serde(default)]
     pub steps: Vec<Step>,
+    /// What the system promises to survive, for `firedrill explore`. It does not limit `steps`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault_model: Option<FaultModel>,
     /// When the system counts as recovered, and how long to wait for that.
     #[serde(default)]
     pub settle: Settle,

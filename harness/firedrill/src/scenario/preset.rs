@@ -21,7 +21,14 @@ use super::{
 static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../scenarios/presets");
 
 /// The sections besides `system` for which a preset can give defaults.
-const DEFAULTS: [&str; 5] = ["load", "steady_state", "settle", "drain_timeout", "expect"];
+const DEFAULTS: [&str; 6] = [
+    "load",
+    "steady_state",
+    "settle",
+    "drain_timeout",
+    "expect",
+    "fault_model",
+];
 
 /// Maximum length of a chain of preset files that start from each other.
 const DEPTH_MAX: usize = 4;
@@ -269,7 +276,7 @@ pub(super) fn add_to_schema(schema: &mut Value) {
             "description": "Starts from a built-in system (see `firedrill list presets`), or from a preset file such as \
                 `./ours.yaml`, relative to this file. The other keys override it: maps \
                 merge by key, null removes a key, and other values replace the preset's. With `system`, the preset also \
-                gives defaults for `load`, `steady_state`, `settle`, `drain_timeout` and `expect`.",
+                gives defaults for `load`, `steady_state`, `settle`, `drain_timeout`, `expect` and `fault_model`.",
             "type": "string",
             "pattern": format!(r"^({})$|/|\.ya?ml$", names.join("|")),
             "examples": names,

@@ -47,10 +47,17 @@ pub struct Step {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct When {
-    /// The event. Only occurrences since the previous step count.
+    /// The event: `leader_elected`, `steady`, `injected`, `healed` or `recovered`. Only occurrences since the previous
+    /// step count.
     pub event: WhenEvent,
     /// Timeout. The run is inconclusive if the event does not occur in time.
     pub timeout: HumanDuration,
+    /// Pause between the event and the step. Defaults to none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delay: Option<HumanDuration>,
+    /// Treats the timeout as the event, for one that need not occur. Defaults to false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub start_on_timeout: bool,
 }
 
 /// The keys of a step other than fault kinds.

@@ -26,7 +26,7 @@ use firedrill::{
 use script::{Kind, Log, METRICS, Script, fault_id};
 use target::{TARGETS, Target};
 
-const SEEDS: Range<u64> = 0..200;
+const SEEDS: Range<u64> = 0..230;
 /// Later seeds with a rare shape, such as a relapse on a sparse key or a backlog that outlasts the load.
 const RARE_SEEDS: [u64; 19] = [
     466, 605, 674, 703, 805, 996, 2030, 2100, 2155, 2397, 2580, 2947, 3582, 3599, 6414, 6678, 8174, 9338, 9601,
@@ -106,7 +106,7 @@ impl Run {
     fn check_counts(&self, problems: &mut Vec<String>) {
         let (served, from) = (&self.log.served, self.log.injected[0]);
         let lost = served.iter().filter(|it| it.is_lost).count() as u64;
-        if self.results.data_loss.lost != lost {
+        if self.script.kind != Kind::Registers && self.results.data_loss.lost != lost {
             problems.push(format!("{lost} writes were lost, not {:?}", self.results.data_loss));
         }
         let during = served

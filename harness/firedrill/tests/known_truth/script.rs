@@ -16,6 +16,8 @@ const PATIENT: f64 = 60_000.0;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Kind {
+    /// Under [`Effect::Lose`], its reads find nothing.
+    Registers,
     Server,
     Store,
     Broker,
@@ -158,6 +160,9 @@ impl Script {
             faults: Vec::new(),
             budgets: Vec::new(),
         };
+        if seed.is_multiple_of(8) {
+            script.kind = Kind::Registers;
+        }
         let (count, mut at) = (pick(rng, &[1, 1, 2, 3]), between(rng, 100, 900));
         for index in 0..count {
             let fault = script.draw_fault(rng, at, index + 1 == count);
@@ -185,6 +190,7 @@ impl Script {
         let on_delivery = self.kind == Kind::Broker && rng.random_bool(0.6);
         let (key, node) = (rng.random_range(0..self.keys), rng.random_range(0..self.nodes));
         let mut scope = match self.kind {
+            Kind::Registers => Scope::All,
             Kind::Server => pick(rng, &[Scope::All, Scope::All, Scope::Node(node)]),
             _ => pick(rng, &[Scope::All, Scope::Load, Scope::Key(key), Scope::Node(node)]),
         };
@@ -213,6 +219,9 @@ impl Script {
         }
         if is_last && (on_delivery || self.kind == Kind::Store) {
             effects.push(Effect::Lose);
+        }
+        if is_last && self.kind == Kind::Registers {
+            effects.extend([Effect::Lose; 3]);
         }
         let effect = pick(rng, &effects);
         // Long enough to meet several operations, beyond those that wait within the latency limit.
@@ -260,6 +269,7 @@ impl Script {
     pub(crate) const fn classes(&self) -> &'static [&'static str] {
         match self.kind {
             Kind::Server => &["request"],
+            Kind::Registers => &["register"],
             Kind::Store => &["put"],
             Kind::Broker => &["put", "deliver"],
         }
@@ -270,6 +280,7 @@ impl Script {
         let class = self.classes()[0];
         let load = match self.kind {
             Kind::Server => format!("request: {{ sessions: {} }}", self.keys),
+            Kind::Registers => format!("register: {{ keys: {} }}", self.keys),
             _ => format!("put: {{ keys: {} }}", self.keys),
         };
         let rate = match self.poisson {

@@ -18,14 +18,14 @@ use firedrill::{
         BoxError, FaultContext, FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault,
         SpecError, Toggle, register_fault,
     },
-    history::{Class, ProcessEvent, ReadItem},
+    history::{Class, ProcessEvent, ReadItem, RegisterCall, RegisterReply},
     register_system,
     scenario::{Findings, SystemEntry, SystemInfo, SystemSettings, Systems},
     system::{System, SystemError, WorkloadContext},
     target::Topology,
     workload::{
-        Balancer, LoadSpec, Route, Workload,
-        client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put},
+        Balancer, LoadSpec, ReadMode, Route, Workload,
+        client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put, RegisterRequest},
         items::{ItemConfig, ItemWorkload},
         payload,
     },
@@ -56,6 +56,8 @@ pub(crate) struct Target {
 struct State {
     log: Log,
     stored: BTreeMap<String, Vec<ReadItem>>,
+    registers: BTreeMap<String, u64>,
+    is_fenced: bool,
     undelivered: usize,
     /// When the last message of the backlog is delivered.
     backlog_until: f64,
@@ -74,6 +76,8 @@ impl Target {
             state: Mutex::new(State {
                 log: Log::default(),
                 stored: BTreeMap::new(),
+                registers: BTreeMap::new(),
+                is_fenced: false,
                 undelivered: 0,
                 backlog_until: 0.0,
                 failures: Vec::new(),
@@ -136,7 +140,12 @@ impl Target {
         }
     }
 
-    async fn serve(self: &Arc<Self>, put: Option<&Put>, route: &Route) -> AttemptResult<()> {
+    async fn serve(
+        self: &Arc<Self>,
+        put: Option<&Put>,
+        register: Option<&RegisterRequest>,
+        route: &Route,
+    ) -> AttemptResult<RegisterReply> {
         let pick = self.balancer.pick(route).expect("there is a node");
         let name = route.take_node().expect("the balancer sets it");
         route.set_node(&name);
@@ -149,14 +158,19 @@ impl Target {
             delivered: None,
         };
         // Without a put, a store or broker sees only health checks.
-        let entry = (put.is_some() || self.script.kind == Kind::Server).then(|| {
+        let entry = (put.is_some() || register.is_some() || self.script.kind == Kind::Server).then(|| {
             let all = &mut lock(&self.state).log.served;
             all.push(served);
             all.len() - 1
         });
         match self.pass(served.arrived, false, served) {
             Ok(at) => self.sleep_until(at).await,
-            Err(Effect::Lose) => served.is_lost = put.is_some(),
+            Err(Effect::Lose) => {
+                let is_read_of_data = |it: &RegisterRequest| {
+                    it.call == RegisterCall::Read && lock(&self.state).registers.contains_key(&it.key)
+                };
+                served.is_lost = put.is_some() || register.is_some_and(is_read_of_data);
+            }
             Err(_) => return AttemptResult::failed(CallFailure::refused("refused")),
         }
         served.is_acknowledged = true;
@@ -173,7 +187,20 @@ impl Target {
         }
         entry.inspect(|entry| lock(&self.state).log.served[*entry] = served);
         pick.succeeded();
-        AttemptResult::ok((), Some(name))
+        let reply = register.filter(|_| !served.is_lost).map(|it| self.apply(it));
+        AttemptResult::ok(reply.unwrap_or(RegisterReply::Value(None)), Some(name))
+    }
+
+    fn apply(&self, RegisterRequest { key, call, .. }: &RegisterRequest) -> RegisterReply {
+        let registers = &mut lock(&self.state).registers;
+        match *call {
+            RegisterCall::Read => RegisterReply::Value(registers.get(key).copied()),
+            RegisterCall::CompareAndSet(old, _) if registers.get(key) != Some(&old) => RegisterReply::Mismatch,
+            RegisterCall::Write(new) | RegisterCall::CompareAndSet(_, new) => {
+                registers.insert(key.clone(), new);
+                RegisterReply::Written
+            }
+        }
     }
 
     fn store(&self, put: &Put) {
@@ -226,14 +253,26 @@ impl OpClient for Client {
     }
 
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
-        self.0.serve(Some(put), route).await.map(|()| None)
+        self.0.serve(Some(put), None, route).await.map(|_| None)
     }
 
     async fn request(&self, route: &Route) -> AttemptResult<()> {
-        self.0.serve(None, route).await
+        self.0.serve(None, None, route).await.map(drop)
+    }
+
+    fn enable_registers(&self, _: &[ReadMode]) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn register(&self, request: &RegisterRequest, route: &Route) -> AttemptResult<RegisterReply> {
+        if lock(&self.0.state).is_fenced {
+            return AttemptResult::ok(self.0.apply(request), None);
+        }
+        self.0.serve(None, Some(request), route).await
     }
 
     async fn fence(&self, _: Duration) -> AttemptResult<()> {
+        lock(&self.0.state).is_fenced = true;
         AttemptResult::ok((), None)
     }
 
@@ -265,7 +304,7 @@ register_system!(
     SystemInfo {
         name: "known_truth",
         description: "follows a generated script",
-        loads: &[Class::Put, Class::Request],
+        loads: &[Class::Put, Class::Register, Class::Request],
         build: |spec, _, _| {
             let settings: Settings = spec.kind.settings().expect("the plan has them");
             let target = Arc::clone(&lock(&TARGETS)[&settings.target]);

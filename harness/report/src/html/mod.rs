@@ -8,6 +8,7 @@ mod operation_tables;
 mod table;
 mod tables;
 
+use firedrill_check::{Checker as _, Verdict, linearizable};
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 
 use crate::{
@@ -37,6 +38,7 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         full_recovery => Value::from(Serde(full_recovery(analysis))),
         reasons => Value::from(Serde(&analysis.reasons)),
         warnings => Value::from_iter(analysis.warnings()),
+        window => Value::from_safe_string(violating_window(analysis).unwrap_or_default()),
         errors => Value::from(Serde(crate::errors::lines(analysis))),
         sections => Value::from(Serde(tables::sections(analysis))),
         load => Value::from(Serde(analysis.load.cells())),
@@ -56,4 +58,10 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
 /// Returns the timeline as JSON. Names are untrusted, so none may be able to close the script element.
 fn chart_data(analysis: &RunAnalysis) -> serde_json::Result<String> {
     Ok(serde_json::to_string(&Timeline::of(analysis))?.replace('<', "\\u003c"))
+}
+
+fn violating_window(analysis: &RunAnalysis) -> Option<String> {
+    let mut failed = analysis.findings.iter().filter(|it| it.verdict == Verdict::Fail);
+    failed.find(|it| it.name == linearizable::Linearizable.name())?;
+    analysis.history.systems.values().find_map(linearizable::picture)
 }

@@ -147,6 +147,11 @@ fn fence_key(options: &ClientOptions) -> bytes::Bytes {
     format!("firedrill/{}fence", options.key_scope).into()
 }
 
+/// Parses the decimal value of a register. Anything else becomes 0, which no operation writes.
+fn register_value(bytes: &[u8]) -> u64 {
+    String::from_utf8_lossy(bytes).parse().unwrap_or(0)
+}
+
 fn balancer(nodes: &[ClientNode]) -> Balancer {
     Balancer::new(nodes.iter().map(|node| node.name.clone()))
 }

@@ -23,6 +23,8 @@ use crate::{
 
 /// Timeout for one readiness check.
 const READY_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The default of Linux's `vm.dirty_expire_centisecs`.
+const WRITEBACK: Duration = Duration::from_secs(30);
 /// The port that receives the load.
 pub(super) const CLIENT: &str = "client";
 /// The subdirectory of a node's directory that holds the durable contents of its emulated disk.
@@ -309,6 +311,7 @@ fn node_spec(
             mount: disk,
             backing: placeholders.dir.join(DURABLE),
             honour_fsync: kind == DiskKind::Volatile,
+            writeback: spec.writeback_ms.map_or(WRITEBACK, Duration::from_millis),
         }),
         listens: placeholders.listens.values().copied().collect(),
         ready: ready(spec, placeholders, direct)?,

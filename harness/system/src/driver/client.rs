@@ -1,16 +1,26 @@
 //! Presents a driver to the workload as an [`OpClient`] and a [`Consumer`].
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use async_trait::async_trait;
-use firedrill_core::{history::ReadItem, plan::Guarantee, target::group_of};
+use firedrill_core::{
+    history::{ReadItem, RegisterCall, RegisterReply},
+    plan::Guarantee,
+    target::group_of,
+};
 use firedrill_proto::firedrill::v1::{
-    ConsumeRequest, DrainRequest, PerformRequest, ReadLogRequest, SetUpRequest, perform_request::Kind,
+    ConsumeRequest, DrainRequest, PerformRequest, PerformResponse, ReadLogRequest, SetUpRequest, perform_request::Kind,
     perform_response::Outcome,
 };
 use firedrill_workload::{
-    Balancer, Route,
-    client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put},
+    Balancer, ReadMode, Route,
+    client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put, RegisterRequest},
     messaging::SessionClient,
     payload,
 };
@@ -43,6 +53,7 @@ struct Client {
     settings: ClientSettings,
     /// `None` if the driver chooses the nodes.
     balancer: Option<Balancer>,
+    has_registers: AtomicBool,
 }
 
 impl Driver {
@@ -54,6 +65,7 @@ impl Driver {
             driver: Arc::clone(self),
             settings,
             balancer: (!self.features.routes).then(|| Balancer::new(names)),
+            has_registers: AtomicBool::new(false),
         })
     }
 
@@ -99,7 +111,7 @@ pub(super) fn driver_failed() -> CallFailure {
 }
 
 impl Client {
-    async fn perform(&self, mut request: PerformRequest, route: &Route) -> AttemptResult<Option<u64>> {
+    async fn perform(&self, mut request: PerformRequest, route: &Route) -> AttemptResult<PerformResponse> {
         let Driver { state, nodes, .. } = &*self.driver;
         let pick = self.balancer.as_ref().and_then(|balancer| balancer.pick(route));
         let picked = pick.as_ref().map(|pick| &nodes[pick.index]);
@@ -124,7 +136,7 @@ impl Client {
         match response.outcome() {
             Outcome::Ok => {
                 pick.into_iter().for_each(|pick| pick.succeeded());
-                AttemptResult::ok(response.position, node)
+                AttemptResult::ok(response, node)
             }
             Outcome::Failed => AttemptResult::failed(CallFailure::refused(shorten(&response.error))),
             Outcome::Unknown | Outcome::Unspecified => {
@@ -208,6 +220,7 @@ impl OpClient for Client {
     async fn set_up(&self, logs: &[String]) -> Result<(), String> {
         let request = SetUpRequest {
             logs: logs.to_vec(),
+            registers: self.has_registers.load(Ordering::Relaxed),
             ..SetUpRequest::default()
         };
         self.driver.set_up(request, self.settings.set_up_timeout).await
@@ -221,7 +234,41 @@ impl OpClient for Client {
             body: put.body.to_vec(),
             ..PerformRequest::default()
         };
-        self.perform(request, route).await
+        self.perform(request, route).await.map(|it| it.position)
+    }
+
+    fn enable_registers(&self, modes: &[ReadMode]) -> Result<(), String> {
+        let Driver { features, state, .. } = &*self.driver;
+        if !features.registers {
+            state.fail("does not have the feature `registers`; use another load");
+        } else if modes.contains(&ReadMode::Local) && !features.local_reads {
+            state.fail("does not have the feature `local_reads`; remove `reads: local`");
+        }
+        self.has_registers.store(true, Ordering::Relaxed);
+        // `set_up` reports a failure, as the driver's.
+        Ok(())
+    }
+
+    async fn register(&self, request: &RegisterRequest, route: &Route) -> AttemptResult<RegisterReply> {
+        let (kind, expected, value) = match request.call {
+            RegisterCall::Read => (Kind::Get, 0, 0),
+            RegisterCall::Write(value) => (Kind::Set, 0, value),
+            RegisterCall::CompareAndSet(old, new) => (Kind::CompareAndSet, old, new),
+        };
+        let local = kind == Kind::Get && request.mode == ReadMode::Local;
+        let request = PerformRequest {
+            kind: kind.into(),
+            log: request.key.clone(),
+            expected,
+            value,
+            local,
+            ..PerformRequest::default()
+        };
+        self.perform(request, route).await.map(|response| match kind {
+            _ if response.mismatch => RegisterReply::Mismatch,
+            Kind::Get => RegisterReply::Value(response.value),
+            _ => RegisterReply::Written,
+        })
     }
 
     async fn request(&self, route: &Route) -> AttemptResult<()> {

@@ -150,6 +150,7 @@ async fn perform(driver: &Driver, kind: Kind, item: u64) -> Outcome {
             group: String::new(),
             inbox: format!("u{item}"),
         }),
+        ..PerformRequest::default()
     };
     let response = driver.state.operations.perform(request).await;
     response.map_or(Outcome::Unspecified, |response| response.outcome())
@@ -196,6 +197,7 @@ async fn set_up_fails(driver: &Driver) -> CheckResult {
         shards: [].into(),
         logs: vec![LOG.to_owned()],
         sessions: Vec::new(),
+        ..SetUpRequest::default()
     };
     unavailable(driver, "SetUp", driver.rpc.clone().set_up(request)).await
 }

@@ -17,13 +17,13 @@ use std::{
 use async_trait::async_trait;
 use firedrill_core::{
     base::{Nanos, RunClock, panic_message},
-    history::{Event, HarnessEvent, HarnessKind, LateAck, ReadItem, Recorder},
+    history::{Event, HarnessEvent, HarnessKind, LateAck, ReadItem, Recorder, RegisterReply},
 };
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::{
-    Route, WorkloadError,
-    client::{AttemptResult, CallFailure, OpClient, Put},
+    ReadMode, Route, WorkloadError,
+    client::{AttemptResult, CallFailure, OpClient, Put, RegisterRequest},
     dispatcher::Executor,
 };
 
@@ -75,6 +75,7 @@ fn erase<A: 'static, T: 'static>(
 #[derive(Clone)]
 pub struct Closures {
     operation: Closure<u64, ()>,
+    register: Option<Closure<RegisterRequest, RegisterReply>>,
     read_back: Option<Closure<(), Vec<u64>>>,
     /// Timeout of one call of the read-back.
     pub read_timeout: Duration,
@@ -85,8 +86,19 @@ impl Closures {
     pub fn new(operation: impl AsyncFn(u64) -> Result<(), Failure> + Send + Sync + 'static) -> Self {
         Self {
             operation: erase(operation),
+            register: None,
             read_back: None,
             read_timeout: READ_TIMEOUT,
+        }
+    }
+
+    /// Wraps the closure that performs one operation of a `register` load.
+    pub fn of_registers(
+        operation: impl AsyncFn(RegisterRequest) -> Result<RegisterReply, Failure> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            register: Some(erase(operation)),
+            ..Self::new(async |_| Err(Failure::definite("the closure serves only registers")))
         }
     }
 
@@ -239,6 +251,17 @@ impl OpClient for ClosureClient {
     async fn request(&self, route: &Route) -> AttemptResult<()> {
         let id = self.next_request.fetch_add(1, Ordering::Relaxed);
         self.call("operation", &self.closures.operation, id, None, route).await
+    }
+
+    fn enable_registers(&self, _: &[ReadMode]) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn register(&self, request: &RegisterRequest, route: &Route) -> AttemptResult<RegisterReply> {
+        match &self.closures.register {
+            Some(closure) => self.call("register", closure, request.clone(), None, route).await,
+            None => AttemptResult::failed(CallFailure::rejected("there is no register closure")),
+        }
     }
 
     /// Only a write with an unknown outcome can still take effect. A set has no order for it to disturb, and the checks

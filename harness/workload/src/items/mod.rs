@@ -7,12 +7,20 @@ mod consumer;
 #[cfg(test)]
 mod consumer_tests;
 mod health;
+mod registers;
 mod sender;
 mod subscription;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use firedrill_core::history::ErrorCode;
 use firedrill_core::{
@@ -24,8 +32,8 @@ use tokio::task::JoinSet;
 pub use self::closures::{Closures, Failure};
 use self::consumer::Deliveries;
 use crate::{
-    Balancer, LoadSpec, Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError,
-    WorkloadStats,
+    Balancer, LoadSpec, Progress, PutSettings, ReadBackSummary, RegisterSettings, UserTrackers, Workload,
+    WorkloadControl, WorkloadError, WorkloadStats,
     client::{AttemptResult, OpClient},
     dispatcher::{Dispatcher, Executor},
     engine::Engine,
@@ -46,7 +54,7 @@ pub struct ItemConfig {
     pub system: String,
     /// The system's index within the run. It keeps the IDs of different systems distinct.
     pub number: u16,
-    /// Loads of class `put` or `request`, at least one.
+    /// Loads of class `put`, `register` or `request`, at least one.
     pub loads: Vec<LoadSpec>,
     /// The system's client.
     pub client: Arc<dyn OpClient>,
@@ -60,13 +68,15 @@ pub struct ItemConfig {
     pub streams: RngStreams,
 }
 
-/// A workload of puts or requests.
+/// A workload of puts, register operations or requests.
 pub struct ItemWorkload {
     executor: Executor,
     number: u16,
     shared: Arc<Shared>,
     dispatcher: Option<Dispatcher>,
     health_checks: JoinSet<()>,
+    /// The reads of logs during the load.
+    readers: JoinSet<()>,
 }
 
 struct Shared {
@@ -78,6 +88,10 @@ struct Shared {
     probes: Vec<(String, String)>,
     /// Set if puts are consumed.
     deliveries: Option<Arc<Deliveries>>,
+    /// The registers that await their final read.
+    register_keys: Mutex<Vec<String>>,
+    /// Whether a read of a log has completed during the load.
+    has_read: AtomicBool,
 }
 
 impl ItemWorkload {
@@ -93,6 +107,17 @@ impl ItemWorkload {
         }
         for load in &config.loads {
             check(load)?;
+        }
+        let modes = Vec::from_iter(config.loads.iter().filter_map(register_settings).map(|it| it.reads));
+        if !modes.is_empty() {
+            config.client.enable_registers(&modes).map_err(WorkloadError::Invalid)?;
+        }
+        if config.loads.iter().any(|it| read_interval(it).is_some())
+            && (!config.client.reads() || config.client.stores_set())
+        {
+            return Err(WorkloadError::Invalid(
+                "this client cannot read an ordered log; remove `read_every`".to_owned(),
+            ));
         }
         let executor = Executor::new(&config.clock)?;
         let probes = sender::probes(&config.loads, &*config.client)?;
@@ -113,6 +138,8 @@ impl ItemWorkload {
             loads: config.loads,
             labels: config.labels,
             probes,
+            register_keys: Mutex::default(),
+            has_read: AtomicBool::new(false),
         };
         Ok(Self {
             executor,
@@ -120,17 +147,31 @@ impl ItemWorkload {
             shared: Arc::new(shared),
             dispatcher: None,
             health_checks: JoinSet::new(),
+            readers: JoinSet::new(),
         })
     }
 }
 
+fn register_settings(load: &LoadSpec) -> Option<RegisterSettings> {
+    load.settings().ok().filter(|_| load.class == Class::Register)
+}
+
+fn read_interval(load: &LoadSpec) -> Option<Duration> {
+    Some(load.settings::<PutSettings>().ok()?.read_every?.get())
+}
+
 fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
-    let problem = if !matches!(load.class, Class::Put | Class::Request) {
+    let invalid_setting = match load.class {
+        Class::Put => load.settings::<PutSettings>().err().map(|it| it.path.join(".")),
+        Class::Register => load.settings::<RegisterSettings>().err().map(|it| it.path.join(".")),
+        _ => load.settings.keys().next().cloned(),
+    };
+    let problem = if !matches!(load.class, Class::Put | Class::Register | Class::Request) {
         format!(
-            "this system takes loads of `put` or `request`, not of `{}`",
+            "this system takes loads of `register`, `put` or `request`, not of `{}`",
             load.class.name()
         )
-    } else if let Some(key) = load.settings.keys().next() {
+    } else if let Some(key) = invalid_setting {
         format!("a load of `{}` has no setting `{key}`", load.class.name())
     } else if load.class == Class::Put && load.users == 0 {
         "a load of `put` needs at least one key".to_owned()
@@ -180,6 +221,10 @@ impl Workload for ItemWorkload {
 
     async fn start(&mut self) -> Result<(), WorkloadError> {
         self.health_checks = health::start(&self.shared, self.executor.handle());
+        for interval in self.shared.loads.iter().filter_map(read_interval) {
+            self.readers
+                .spawn_on(Arc::clone(&self.shared).keep_reading(interval), self.executor.handle());
+        }
         self.dispatcher = Some(sender::start(&self.shared, &self.executor)?);
         Ok(())
     }
@@ -205,6 +250,15 @@ impl Workload for ItemWorkload {
         self.shared.engine.stop();
         self.shared.engine.idle().await;
         while self.health_checks.join_next().await.is_some() {}
+        if !self.readers.is_empty() && !self.shared.has_read.load(Ordering::Relaxed) {
+            let (at, kind) = (self.shared.engine.clock.now(), HarnessKind::MissingRecords);
+            let text = "no read completed during the load; lower `read_every`".to_owned();
+            self.shared
+                .engine
+                .recorder
+                .record(Event::Harness(HarnessEvent { at, kind, text }));
+        }
+        self.readers.shutdown().await;
     }
 
     fn pending(&self) -> u64 {
@@ -238,6 +292,7 @@ impl Workload for ItemWorkload {
         self.shared.engine.stop();
         self.shared.engine.abandon_open_attempts();
         self.health_checks.abort_all();
+        self.readers.abort_all();
     }
 }
 
@@ -292,6 +347,19 @@ impl Shared {
         }
     }
 
+    /// Reads the logs in turn, with a pause before each.
+    async fn keep_reading(self: Arc<Self>, pause: Duration) {
+        for log in sender::logs(&self).into_iter().cycle() {
+            self.engine.clock.sleep(pause).await;
+            let read = self.read(log).await;
+            self.has_read.fetch_or(read.complete, Ordering::Relaxed);
+            // With a start position, it cannot be taken for the final read.
+            self.engine
+                .recorder
+                .record(Event::Read(ReadBack { after: Some(0), ..read }));
+        }
+    }
+
     async fn read(&self, log: String) -> ReadBack {
         let clock = self.engine.clock;
         let began = clock.now();
@@ -319,6 +387,7 @@ impl Shared {
 }
 
 async fn read_back(shared: Arc<Shared>) -> ReadBackSummary {
+    registers::read_all(&shared).await;
     let mut summary = ReadBackSummary::default();
     let mut waiting = sender::logs(&shared).into_iter().filter(|_| shared.client.reads());
     let mut tasks = JoinSet::new();

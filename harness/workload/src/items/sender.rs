@@ -1,16 +1,16 @@
-//! Generates and dispatches the item workload's scheduled puts and requests.
+//! Generates and dispatches the item workload's scheduled operations.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
-    history::{CONSUMER, Class, ID_SET, Subject},
+    history::{CONSUMER, Class, ID_SET, RegisterCall, RegisterOperation, Subject},
 };
 
-use super::Shared;
+use super::{Shared, register_settings, registers::Registers};
 use crate::{
     LoadSpec, MergedSchedules, Route, Schedule, ScheduleSpec, WorkloadError,
-    client::{OpClient, Put},
+    client::{OpClient, Put, RegisterRequest},
     dispatcher::{Dispatcher, Executor},
     engine::{AttemptPolicy, Intent},
     payload,
@@ -87,6 +87,13 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
     let schedule = |spec: &ScheduleSpec, begin, name: String| {
         Schedule::new(spec, begin, &engine.streams, &name).map_err(|error| WorkloadError::context(name, error))
     };
+    let registers = |load: usize, schedule: usize| {
+        let (prefix, rng) = (
+            format!("r:{}{schedule}-", key_scope(&shared.loads)),
+            engine.streams.stream(&format!("registers {schedule}")),
+        );
+        register_settings(&shared.loads[load]).map(|settings| Registers::new(settings, prefix, rng))
+    };
     let mut senders = Vec::new();
     let policies: Vec<AttemptPolicy> = shared.loads.iter().map(|load| AttemptPolicy::of(load, begin)).collect();
     for (number, load) in shared.loads.iter().enumerate() {
@@ -96,6 +103,7 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
             turn: 0,
             session_offset: sessions(&shared.loads[..number]),
             probe: None,
+            registers: registers(number, senders.len()),
             policy: policies[number].clone(),
         });
     }
@@ -114,6 +122,7 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
                 load,
                 turn: 0,
                 session_offset: 0,
+                registers: registers(load, senders.len()),
                 probe: Some((clients + u64::from(turn) + 1, shard.clone(), log.clone())),
                 policy: AttemptPolicy {
                     budget: None,
@@ -126,7 +135,7 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
     let submit = move |at, number: usize| {
         let sender: &mut Sender = &mut senders[number];
         let route = sender.route(&shared);
-        let (intent, put) = sender.next(&shared, at);
+        let (intent, call) = sender.next(&shared, at);
         if shared.engine.user_has_left(&intent) {
             return;
         }
@@ -136,15 +145,15 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
         };
         let (shared, policy) = (Arc::clone(&shared), sender.policy.clone());
         handle.spawn(async move {
-            perform(&shared, &intent, put.as_ref(), &policy, &route).await;
+            perform(&shared, &intent, &call, &policy, &route).await;
             drop(guard);
         });
     };
     Dispatcher::start(executor, engine.clock, schedules, Arc::clone(&engine.control), submit)
 }
 
-/// Returns the total number of sessions of `loads`. A `request` load has one per user and a `put` load has none.
-/// Sessions are numbered from 1 across all loads.
+/// Returns the total number of sessions of `loads`. A `request` load has one per user, a `register` load one per kind of
+/// call, and a `put` load none. Sessions are numbered from 1 across all loads.
 pub(super) fn sessions(loads: &[LoadSpec]) -> u64 {
     loads.iter().map(sessions_of).sum()
 }
@@ -152,6 +161,7 @@ pub(super) fn sessions(loads: &[LoadSpec]) -> u64 {
 fn sessions_of(load: &LoadSpec) -> u64 {
     match load.class {
         Class::Request => u64::from(load.users.max(1)),
+        Class::Register => 3,
         _ => 0,
     }
 }
@@ -179,6 +189,12 @@ fn node_turn(turn: u64, keys: u64, nodes: u64) -> u64 {
     }
 }
 
+enum Call {
+    Put(Put),
+    Register(RegisterRequest),
+    Request,
+}
+
 /// Generates the operations of one schedule.
 struct Sender {
     load: usize,
@@ -187,6 +203,7 @@ struct Sender {
     session_offset: u64,
     /// The probe's session, shard and log.
     probe: Option<(u64, String, String)>,
+    registers: Option<Registers>,
     policy: AttemptPolicy,
 }
 
@@ -198,12 +215,12 @@ impl Sender {
         let (sessions, nodes) = (sessions_of(load), shared.node_count().max(1) as u64);
         Route::preferring(match self.probe {
             Some(_) => self.turn,
-            None if sessions >= nodes => self.session_offset + self.turn % sessions,
+            None if sessions >= nodes && self.registers.is_none() => self.session_offset + self.turn % sessions,
             None => node_turn(self.turn, u64::from(load.users.max(1)), nodes),
         })
     }
 
-    fn next(&mut self, shared: &Shared, intended: Nanos) -> (Intent, Option<Put>) {
+    fn next(&mut self, shared: &Shared, intended: Nanos) -> (Intent, Call) {
         let load = &shared.loads[self.load];
         let turn = self.turn;
         self.turn += 1;
@@ -232,8 +249,23 @@ impl Sender {
             intended,
             subject: Subject::Nothing,
         };
-        if load.class != Class::Put {
-            return (intent, None);
+        if let Some(registers) = &mut self.registers {
+            let request = registers.next(shared, id);
+            // Each session is measured on its own, so reads that succeed cannot hide writes that fail.
+            intent.session = match request.call {
+                _ if intent.probe => session,
+                RegisterCall::Read => self.session_offset + 1,
+                RegisterCall::Write(_) => self.session_offset + 2,
+                RegisterCall::CompareAndSet(..) => self.session_offset + 3,
+            };
+            intent.subject = Subject::custom(RegisterOperation {
+                key: request.key.clone(),
+                call: request.call,
+                reply: None,
+            });
+            return (intent, Call::Register(request));
+        } else if load.class != Class::Put {
+            return (intent, Call::Request);
         }
         let body = payload::encode(id, usize::try_from(load.size_bytes).unwrap_or(usize::MAX));
         intent.subject = Subject::Item {
@@ -250,15 +282,15 @@ impl Sender {
             position: None,
             repeated: None,
         };
-        (intent, Some(Put { item: id, log, body }))
+        (intent, Call::Put(Put { item: id, log, body }))
     }
 }
 
-async fn perform(shared: &Shared, intent: &Intent, put: Option<&Put>, policy: &AttemptPolicy, route: &Route) {
+async fn perform(shared: &Shared, intent: &Intent, call: &Call, policy: &AttemptPolicy, route: &Route) {
     let (engine, client, idempotent) = (&shared.engine, &shared.client, shared.client.idempotent());
     // The engine records the outcome.
-    match put {
-        Some(put) => {
+    match call {
+        Call::Put(put) => {
             let deliveries = shared.deliveries.as_deref();
             // The delivery can precede the acknowledgement.
             deliveries.inspect(|it| it.expect(put, intent.intended));
@@ -267,7 +299,15 @@ async fn perform(shared: &Shared, intent: &Intent, put: Option<&Put>, policy: &A
                 deliveries.inspect(|it| it.forget(put.item));
             }
         }
-        None => drop(
+        Call::Register(request) => {
+            let is_read = request.call == RegisterCall::Read;
+            drop(
+                engine
+                    .perform_routed(intent, policy, route, is_read, || client.register(request, route))
+                    .await,
+            );
+        }
+        Call::Request => drop(
             engine
                 .perform_routed(intent, policy, route, idempotent, || client.request(route))
                 .await,

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use firedrill_core::history::{Header, Operation, ReadItem};
+use firedrill_core::history::{Header, Operation, ReadItem, RegisterOperation, RegisterReply};
 
 use super::*;
 use crate::{
-    ProbeSpec, RetrySpec, Route, ScheduleSpec,
-    client::{AttemptResult, Put},
+    ProbeSpec, ReadMode, RetrySpec, Route, ScheduleSpec,
+    client::{AttemptResult, Put, RegisterRequest},
 };
 
 /// A client with two shards that accepts everything and stores nothing.
@@ -16,6 +16,12 @@ struct AlwaysOk;
 
 #[async_trait]
 impl OpClient for AlwaysOk {
+    fn enable_registers(&self, _modes: &[ReadMode]) -> Result<(), String> {
+        Ok(())
+    }
+    async fn register(&self, _request: &RegisterRequest, _route: &Route) -> AttemptResult<RegisterReply> {
+        AttemptResult::ok(RegisterReply::Written, None)
+    }
     fn shards(&self) -> Vec<String> {
         vec!["a".to_owned(), "b".to_owned()]
     }
@@ -121,6 +127,17 @@ async fn put_keys_do_not_count_as_sessions() {
     );
     assert_eq!(sessions(&ops, |op| op.class == Class::Request), BTreeSet::from([1, 2]));
     assert_eq!(sessions(&ops, |op| op.probe), BTreeSet::from([3, 4]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_kind_of_register_call_has_its_own_session() {
+    let ops = run_one_second(vec![load(Class::Register, 0, false)]).await;
+    let kind = |op: &Operation| std::mem::discriminant(&op.subject.get::<RegisterOperation>().unwrap().call);
+    assert_eq!(sessions(&ops, |_| true), BTreeSet::from([1, 2, 3]));
+    assert!(
+        ops.iter()
+            .all(|op| sessions(&ops, |it| kind(it) == kind(op)).len() == 1)
+    );
 }
 
 /// A client whose first attempt hangs after part of the response, and whose others hang before any.

@@ -95,7 +95,7 @@ mod tests {
         let names: Vec<&str> = Class::all().iter().map(|class| class.name()).collect();
         assert_eq!(
             names.join(" "),
-            "sign_up log_in send deliver sync read group contacts open receipt presence put request write"
+            "sign_up log_in send deliver sync read group contacts open receipt presence put register request write"
         );
     }
 }

@@ -27,6 +27,11 @@ pub(super) fn command(
     }
     attach(system, own, path, findings);
     super::driver::driver(own, path, findings);
+    findings.check(
+        own.writeback.is_none() || own.disk == Some(firedrill_system::DiskKind::Volatile),
+        &format!("{path}.writeback"),
+        || "`writeback` needs `disk: volatile`; set that, or remove the key".to_owned(),
+    );
     generators(own, &format!("{path}.generators"), findings);
     let http = matches!(own.client, None | Some(ClientKind::Http)) && !matches!(own.ready, Some(Ready::Grpc(_)));
     findings.check(own.tls.is_none() || http, &format!("{path}.tls"), || {

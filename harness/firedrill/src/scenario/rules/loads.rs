@@ -7,6 +7,7 @@ use firedrill_core::{
     history::{Class, Trigger},
     plan::Order,
 };
+use firedrill_workload::{ReadMode, RegisterSettings};
 use hyper::{
     Method, Uri,
     header::{HeaderName, HeaderValue},
@@ -40,10 +41,22 @@ pub(super) fn loads(scenario: &Scenario, own_client: bool, findings: &mut Findin
     for (i, load) in scenario.load.iter().enumerate() {
         let path = format!("load[{i}]");
         let system = named_system(scenario, load.system.as_deref(), &format!("{path}.system"), findings);
+        let registers = load.settings::<RegisterSettings>(Class::Register);
         // The system's own client does not limit what the test's client can send.
-        let system = system.filter(|_| !own_client || (load.put.is_none() && load.request.is_none()));
+        let system =
+            system.filter(|_| !own_client || (load.put.is_none() && load.request.is_none() && registers.is_none()));
         one_load(load, system, &path, findings);
         same_request(scenario, i, &path, findings);
+        if let Some((registers, own)) = registers.zip(system.and_then(SystemEntry::command)) {
+            findings.check(own.shards.is_none() && own.generators.is_none(), &path, || {
+                "a `register` load is not spread over `shards` or `generators`; remove that key".to_owned()
+            });
+            findings.check(
+                registers.reads != ReadMode::Local || own.client != Some(ClientKind::Redis),
+                &format!("{path}.register.reads"),
+                || "the client `redis` reads only from the primary; remove `reads: local`".to_owned(),
+            );
+        }
         let differs = |it: &LoadEntry| {
             system_of(scenario, it) == system_of(scenario, load) && it.send.is_some() != load.send.is_some()
         };
@@ -122,6 +135,10 @@ fn operation_settings(scenario: &Scenario, findings: &mut Findings<'_>) {
         } else if let (Class::Put, Some(put)) = (load.class, &entry.put) {
             context.check_range("keys", put.keys, 1, KEYS_MAX, findings);
             context.check_size(put.size, findings);
+            if let Some(pause) = put.read_every {
+                let range = HumanDuration::from_millis(10)..=HumanDuration::from_secs(3600);
+                findings.check_range(&format!("{}.read_every", context.settings_path()), pause, range);
+            }
         } else if let (Class::Request, Some(request)) = (load.class, &entry.request) {
             context.check_range("sessions", request.sessions, 1, SESSIONS_MAX, findings);
         } else if let Some((kind, settings)) = LoadKind::of(load.class).zip(load.settings) {
@@ -169,9 +186,9 @@ fn one_probe(scenario: &Scenario, index: usize, path: &str, findings: &mut Findi
 fn supported_operations(system: &SystemEntry) -> Vec<&'static str> {
     let classes: &[Class] = match system.kind.info() {
         Some(info) => info.loads,
-        None if system.has_driver() => &[Class::Send, Class::Put, Class::Request],
+        None if system.has_driver() => &[Class::Send, Class::Put, Class::Request, Class::Register],
         None if system.kind == SystemKind::Scripted => &[Class::Put, Class::Request],
-        None if system.client().is_some_and(ClientKind::stores_items) => &[Class::Put],
+        None if system.client().is_some_and(ClientKind::stores_items) => &[Class::Put, Class::Register],
         None => &[Class::Request],
     };
     classes.iter().map(|class| class.name()).collect()

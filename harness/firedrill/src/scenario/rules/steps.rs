@@ -11,6 +11,9 @@ use crate::scenario::{Findings, Scenario, Step, WhenEvent, model::FAULTS_MAX};
 const STEPS_MAX: usize = 100;
 
 pub(super) fn steps(scenario: &Scenario, findings: &mut Findings<'_>) {
+    if let Some(model) = &scenario.fault_model {
+        model.validate(findings);
+    }
     findings.check(scenario.steps.len() <= STEPS_MAX, "steps", || {
         format!("{} steps are too many; use at most {STEPS_MAX}", scenario.steps.len())
     });

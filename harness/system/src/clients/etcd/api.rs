@@ -18,7 +18,6 @@ pub(crate) struct KeyValue {
     pub(crate) value: bytes::Bytes,
 }
 
-/// Always linearizable, because the `serializable` field is omitted.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -31,6 +30,9 @@ pub(crate) struct RangeRequest {
     /// 0 for the latest.
     #[prost(int64, tag = "4")]
     pub(crate) revision: i64,
+    /// Whether the member answers from its own copy.
+    #[prost(bool, tag = "7")]
+    pub(crate) serializable: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -60,7 +62,7 @@ pub(crate) struct PutResponse {
 /// Compares a property of a key with a value for equality.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Compare {
-    /// [`TARGET_CREATE`].
+    /// [`TARGET_CREATE`] or [`TARGET_VALUE`].
     #[prost(int32, tag = "2")]
     pub(crate) target: i32,
     #[prost(bytes = "bytes", tag = "3")]
@@ -68,10 +70,14 @@ pub(crate) struct Compare {
     /// 0 if the key does not exist.
     #[prost(int64, optional, tag = "5")]
     pub(crate) create_revision: Option<i64>,
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    pub(crate) value: Option<bytes::Bytes>,
 }
 
 /// Compares the key's create revision.
 pub(crate) const TARGET_CREATE: i32 = 1;
+/// Compares the key's value.
+pub(crate) const TARGET_VALUE: i32 = 3;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct RequestOp {

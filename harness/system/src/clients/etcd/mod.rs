@@ -16,23 +16,23 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use firedrill_core::history::ReadItem;
+use firedrill_core::history::{ReadItem, RegisterCall, RegisterReply};
 use firedrill_workload::{
-    Balancer, Route,
-    client::{AttemptResult, CallFailure, OpClient, Put},
+    Balancer, ReadMode, Route,
+    client::{AttemptResult, CallFailure, OpClient, Put, RegisterRequest},
     payload,
 };
 use tonic::{Code, Status, client::Grpc, codegen::http::uri::PathAndQuery};
 use tonic_prost::ProstCodec;
 
 use self::api::{
-    Compare, KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TARGET_CREATE, TxnRequest,
-    TxnResponse,
+    Compare, KeyValue, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, TARGET_CREATE, TARGET_VALUE,
+    TxnRequest, TxnResponse,
 };
 use super::{
     ClientNode, ClientOptions, balancer,
     channels::{Channels, resending, traced, transport_failure},
-    fence_key,
+    fence_key, register_value,
 };
 
 pub(super) use status::status;
@@ -113,6 +113,7 @@ impl Etcd {
                 range_end: range_end.clone(),
                 limit: PAGE,
                 revision,
+                serializable: false,
             };
             let page: AttemptResult<RangeResponse> = self
                 .call(&Route::default(), "/etcdserverpb.KV/Range", request_body)
@@ -160,6 +161,7 @@ impl OpClient for Etcd {
             target: TARGET_CREATE,
             key: key.clone(),
             create_revision: Some(0),
+            value: None,
         };
         let request_body = TxnRequest {
             compare: vec![absent(&key), absent(&self.fence)],
@@ -184,6 +186,56 @@ impl OpClient for Etcd {
             Ok(Some(position)) => AttemptResult::ok(Some(position), answered_by),
             Ok(None) => AttemptResult::failed(CallFailure::rejected("fenced")),
             Err(failure) => AttemptResult::failed(failure),
+        }
+    }
+
+    fn enable_registers(&self, _: &[ReadMode]) -> Result<(), String> {
+        Ok(())
+    }
+
+    async fn register(&self, request: &RegisterRequest, route: &Route) -> AttemptResult<RegisterReply> {
+        let key = Bytes::from(format!("firedrill/{}", request.key));
+        let put = |value: u64| PutRequest {
+            key: key.clone(),
+            value: value.to_string().into(),
+        };
+        match request.call {
+            RegisterCall::Read => {
+                let range = RangeRequest {
+                    key,
+                    serializable: request.mode == ReadMode::Local,
+                    ..RangeRequest::default()
+                };
+                let answer = self.call(route, "/etcdserverpb.KV/Range", range).await;
+                answer.map(|it: RangeResponse| RegisterReply::Value(it.kvs.first().map(|it| register_value(&it.value))))
+            }
+            RegisterCall::Write(value) => {
+                let answer = self.call(route, "/etcdserverpb.KV/Put", put(value)).await;
+                answer.map(|_: PutResponse| RegisterReply::Written)
+            }
+            RegisterCall::CompareAndSet(old, new) => {
+                let transaction = TxnRequest {
+                    success: vec![RequestOp {
+                        put: Some(put(new)),
+                        range: None,
+                    }],
+                    compare: vec![Compare {
+                        target: TARGET_VALUE,
+                        key,
+                        create_revision: None,
+                        value: Some(old.to_string().into()),
+                    }],
+                    failure: Vec::new(),
+                };
+                let answer = self.call(route, "/etcdserverpb.KV/Txn", transaction).await;
+                answer.map(|it: TxnResponse| {
+                    if it.succeeded {
+                        RegisterReply::Written
+                    } else {
+                        RegisterReply::Mismatch
+                    }
+                })
+            }
         }
     }
 

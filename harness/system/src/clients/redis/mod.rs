@@ -20,18 +20,18 @@ use std::{
 use async_trait::async_trait;
 use firedrill_core::{
     base::{Nanos, RunClock, lock},
-    history::ReadItem,
+    history::{ReadItem, RegisterCall, RegisterReply},
 };
 use firedrill_workload::{
-    Route,
-    client::{AttemptResult, CallFailure, OpClient, Put},
+    ReadMode, Route,
+    client::{AttemptResult, CallFailure, OpClient, Put, RegisterRequest},
     payload,
 };
 use redis::Value;
 
 pub(super) use self::status::RedisProbe;
 use self::{discovery::Discovery, pool::Pool};
-use super::{ClientNode, ClientOptions, fence_key};
+use super::{ClientNode, ClientOptions, fence_key, register_value};
 
 /// The put script. Keys: the log, the hash of item positions, the fence. Arguments: the item's ID and body.
 const PUT: &str = "
@@ -42,6 +42,9 @@ if not place then
   redis.call('HSET', KEYS[2], ARGV[1], place)
 end
 return tonumber(place)";
+/// Sets the key to the second argument if it holds the first. Otherwise it returns nil.
+const COMPARE_AND_SET: &str =
+    "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('SET', KEYS[1], ARGV[2]) end";
 /// How long the primary's identity is cached.
 const PRIMARY_TTL: Duration = Duration::from_millis(500);
 /// Items per page of a read.
@@ -184,6 +187,38 @@ impl OpClient for Redis {
             Value::Int(place) => u64::try_from(place).ok(),
             _ => None,
         })
+    }
+
+    fn enable_registers(&self, modes: &[ReadMode]) -> Result<(), String> {
+        match modes.contains(&ReadMode::Local) {
+            true => Err("the client `redis` reads only from the primary; remove `reads: local`".to_owned()),
+            false => Ok(()),
+        }
+    }
+
+    async fn register(&self, request: &RegisterRequest, route: &Route) -> AttemptResult<RegisterReply> {
+        let (command, values): (&[&str], _) = match request.call {
+            RegisterCall::Read => (&["GET"], Vec::new()),
+            RegisterCall::Write(value) => (&["SET"], vec![value.to_string()]),
+            RegisterCall::CompareAndSet(old, new) => {
+                (&["EVAL", COMPARE_AND_SET, "1"], vec![old.to_string(), new.to_string()])
+            }
+        };
+        let words = command
+            .iter()
+            .copied()
+            .chain([&*request.key])
+            .chain(values.iter().map(String::as_str));
+        let words = Vec::from_iter(words.map(str::as_bytes));
+        let AttemptResult { result, answered_by } = self.call_primary(route, &words).await;
+        let result = result.and_then(|reply| match reply {
+            Value::Okay => Ok(RegisterReply::Written),
+            Value::BulkString(value) => Ok(RegisterReply::Value(Some(register_value(&value)))),
+            Value::Nil if request.call == RegisterCall::Read => Ok(RegisterReply::Value(None)),
+            Value::Nil => Ok(RegisterReply::Mismatch),
+            _ => Err(CallFailure::unknown("unexpected reply")),
+        });
+        AttemptResult { result, answered_by }
     }
 
     async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
