@@ -277,6 +277,8 @@ impl System for Postgres {
             credentials: true,
             shards: false,
             consumer_groups: false,
+            registers: false,
+            local_reads: false,
         }
     }
 

@@ -16,7 +16,7 @@ use firedrill_proto::firedrill::v1::{
     perform_response::Outcome,
     *,
 };
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryFutureExt, stream};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout, timeout_at},
@@ -118,6 +118,12 @@ impl<S: System> Driver for Service<S> {
         shards::assign(request.get_ref().shards.clone());
         for system in systems {
             within(CALL_TIMEOUT, system.set_up(&node.address)).await?;
+            if let SetUpRequest {
+                registers: true, logs, ..
+            } = request.get_ref()
+            {
+                within(CALL_TIMEOUT, system.set_up_registers(&node.address, !logs.is_empty())).await?;
+            }
         }
         match self.sessions.get().filter(|_| !request.get_ref().sessions.is_empty()) {
             Some(sessions) => sessions.set_up(request).await,
@@ -142,8 +148,11 @@ impl<S: System> Driver for Service<S> {
                 let (system, sender) = (Arc::clone(&systems[shard]), sender.clone());
                 let backlog = messages.get().filter(|_| request.kind() == Kind::Ping).cloned();
                 // The sessions answer a ping too, once their own events are written.
-                let is_for_logs = matches!(request.kind(), Kind::Put | Kind::Request);
-                let started = match sessions.get().filter(|_| !is_for_logs) {
+                let is_for_store = matches!(
+                    request.kind(),
+                    Kind::Put | Kind::Request | Kind::Get | Kind::Set | Kind::CompareAndSet
+                );
+                let started = match sessions.get().filter(|_| !is_for_store) {
                     Some(sessions) => sessions.start(request).left_future(),
                     None => async move { perform(&*system, request).await }.right_future(),
                 };
@@ -241,7 +250,7 @@ async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformRespo
     };
     let result = match request.kind() {
         Kind::Ping => Ok(None),
-        Kind::Put => attempt(system, request, &mut response.node).await,
+        Kind::Put | Kind::Get | Kind::Set | Kind::CompareAndSet => attempt(system, request, &mut response).await,
         Kind::Request => {
             let write = PerformRequest {
                 log: OWN_LOG.to_owned(),
@@ -249,7 +258,7 @@ async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformRespo
                 body: Vec::new(),
                 ..request
             };
-            attempt(system, write, &mut response.node).await.map(|_| None)
+            attempt(system, write, &mut response).await.map(|_| None)
         }
         _ => Err(Failure::Failed("unsupported kind of operation".to_owned())),
     };
@@ -263,13 +272,17 @@ async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformRespo
     response
 }
 
-/// Makes one attempt within its timeout. If the system routes, sets `routed_to` to the node's name.
-async fn attempt<S: System>(system: &S, put: PerformRequest, routed_to: &mut String) -> Result<Option<u64>, Failure> {
+/// Makes one attempt within its timeout. If the system routes, names the node in `response`.
+async fn attempt<S: System>(
+    system: &S,
+    put: PerformRequest,
+    response: &mut PerformResponse,
+) -> Result<Option<u64>, Failure> {
     let deadline = deadline(&put);
     let mut address = &put.address;
     if S::features().routes {
         let node = system.route().ok_or_else(|| Failure::Failed("no primary".to_owned()))?;
-        routed_to.clone_from(&node.name);
+        response.node.clone_from(&node.name);
         address = &node.address;
     }
     let connection = match timeout_at(deadline, system.connect(address)).await {
@@ -277,7 +290,10 @@ async fn attempt<S: System>(system: &S, put: PerformRequest, routed_to: &mut Str
         Ok(Err(error)) => return Err(Failure::Failed(connect_failure(&error))),
         Err(_) => return Err(Failure::Failed("timeout before sending".to_owned())),
     };
-    let answer = timeout_at(deadline, system.put(connection, put)).await;
+    let answer = match put.kind() {
+        Kind::Put | Kind::Request => timeout_at(deadline, system.put(connection, put)).await,
+        _ => timeout_at(deadline, system.register(connection, put, response).map_ok(|()| None)).await,
+    };
     answer.unwrap_or_else(|_| Err(Failure::Unknown("timeout".to_owned())))
 }
 

@@ -172,7 +172,7 @@ impl Connections {
                 }
                 ready(Ok(())).boxed()
             }
-            Kind::Put | Kind::Request | Kind::Unspecified => {
+            Kind::Put | Kind::Request | Kind::Get | Kind::Set | Kind::CompareAndSet | Kind::Unspecified => {
                 ready(failed("this driver takes only a `send` load")).boxed()
             }
         }

@@ -7,7 +7,7 @@ use std::sync::{
 
 use anyhow::{Context, Result, bail};
 use firedrill_proto::firedrill::v1::{
-    ConsumedMessage, DriverFeatures, DriverNode, PerformRequest, ReplicaStatus, StoredItem,
+    ConsumedMessage, DriverFeatures, DriverNode, PerformRequest, PerformResponse, ReplicaStatus, StoredItem,
 };
 use tokio::sync::mpsc;
 use tonic::async_trait;
@@ -48,6 +48,16 @@ pub trait System: Send + Sync + 'static {
 
     /// Makes one attempt, and returns the position of the item if the system has positions.
     async fn put(&self, connection: Self::Connection, put: PerformRequest) -> Result<Option<u64>, Failure>;
+
+    /// Creates the registers' store, after [`Self::set_up`]. If the load has nothing else, the status is that store's.
+    async fn set_up_registers(&self, _address: &str, _has_logs: bool) -> Result<()> {
+        bail!("this system has no registers")
+    }
+
+    /// Makes one attempt on a register, and sets `value` or `mismatch`.
+    async fn register(&self, _: Self::Connection, _: PerformRequest, _: &mut PerformResponse) -> Result<(), Failure> {
+        Err(Failure::Failed("this system has no registers".to_owned()))
+    }
 
     /// Consumes through the node at `address`, and returns an error soon after that node stops serving.
     async fn consume(&self, _address: &str, _sink: &Sink) -> Result<()> {

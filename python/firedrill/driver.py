@@ -75,13 +75,21 @@ def _session(message):
 
 @dataclass
 class Operation:
-    """A put, request or send. The attempts of one put or send share `item`. A driver that routes may set `node`."""
+    """One attempt. The attempts of one put or send share `item`. A driver that routes may set `node`."""
 
     node: Node | None
     log: str
     body: bytes
     item: int
     timeout: float  # In seconds.
+    value: int = 0  # What to store in a register.
+    expected: int = 0  # What a compare-and-set must find.
+    local: bool = False  # Whether a replica may answer a get from its own copy.
+
+    @property
+    def key(self):
+        """The name of a register."""
+        return self.log
 
     @property
     def inbox(self):
@@ -140,8 +148,11 @@ class Driver:
     connect(connection)     Logs in, subscribes, calls `connection.ready`, and awaits `connection.deliver` for each
                             message until the connection ends. A disconnect cancels it.
     send(connection, op)    Sends `op.body` to `op.inbox`.
+    get(op)                 Returns the integer in the register `op.key`, or None.
+    set(op)                 Stores `op.value` in `op.key`.
+    compare_and_set(op)     Atomically stores `op.value` if `op.key` holds `op.expected`. Returns whether it did.
 
-    Returning from `request`, `put` or `send` means that the system acknowledged it. They are cancelled at their timeout.
+    Returning from an operation means that the system acknowledged it. Operations are cancelled at their timeout.
     `Rejected` and `rejections` mean that it certainly had no effect. Network errors, timeouts and `errors` leave the
     outcome unknown. Any other exception is a bug, and ends the driver with its traceback.
     """
@@ -158,8 +169,8 @@ class Driver:
     idempotent = False
     #: Whether the driver applies `credentials`, and `tls`. Otherwise a scenario that sets them is refused.
     accepts_credentials = accepts_tls = False
-    #: The same for `shards`, and for `Session.group`.
-    accepts_shards = accepts_consumer_groups = False
+    #: The same for `shards`, `Session.group` and `Operation.local`.
+    accepts_shards = accepts_consumer_groups = accepts_local_reads = False
     #: Each `Node` by name, from `start` on.
     nodes: dict
     #: What the scenario sets, from `start` on.
@@ -240,11 +251,12 @@ class _Service(driver_pb2_grpc.DriverServicer):
         self.driver, self.tasks, self.connections, self.consumed = driver, set(), {}, 0
         self.events, self.messages = _Stream(QUEUE_MAX), _Stream(QUEUE_MAX)
         pairs = [("consume", "drain"), ("drain", "consume"), ("connect", "send"), ("send", "connect")]
-        for method, needed in pairs + ([] if driver.routes else [("put", "request")]):
+        pairs += [("compare_and_set", "get"), ("compare_and_set", "set")]
+        for method, needed in pairs + ([] if driver.routes else [("put", "request"), ("compare_and_set", "request")]):
             if self.has(method) and not self.has(needed):
                 raise TypeError(f"{type(driver).__name__} defines `{method}`, so it must define `{needed}` too")
-        if not any(map(self.has, ("request", "put", "send"))):
-            raise TypeError(f"{type(driver).__name__} must define `request`, `put` or `send`")
+        if not any(map(self.has, ("request", "put", "send", "compare_and_set"))):
+            raise TypeError(f"{type(driver).__name__} must define `request`, `put` or `send`, or the methods of a register")
 
     def has(self, method):
         return hasattr(self.driver, method)
@@ -319,6 +331,8 @@ class _Service(driver_pb2_grpc.DriverServicer):
                 credentials=driver.accepts_credentials,
                 shards=driver.accepts_shards,
                 consumer_groups=driver.accepts_consumer_groups,
+                registers=self.has("compare_and_set"),
+                local_reads=driver.accepts_local_reads,
             )
         except Exception as error:
             _crash(error)
@@ -407,8 +421,9 @@ class _Service(driver_pb2_grpc.DriverServicer):
 
         async def attempt():
             op = Operation(self.driver.nodes.get(request.node), request.log, request.body, request.item, request.timeout_ms / 1000)
+            op.value, op.expected, op.local = request.value, request.expected, request.local
             try:
-                fields = {"position": await self.perform(request, op)}
+                fields = await self.perform(request, op)
                 outcome, reason = _Response.OUTCOME_OK, ""
             except Exception as error:
                 fields, (outcome, reason) = {}, self.classify(error)
@@ -423,7 +438,7 @@ class _Service(driver_pb2_grpc.DriverServicer):
         timer = asyncio.get_running_loop().call_later(request.timeout_ms / 1000, expire)
 
     async def perform(self, request, op):
-        """Returns the position of a put."""
+        """Returns the fields of the response."""
         connection = self.connections.get(request.connection)
         match request.kind:
             case _Request.KIND_PING:
@@ -434,7 +449,20 @@ class _Service(driver_pb2_grpc.DriverServicer):
                 position = await self.method("put")(op)
                 if position is not None and type(position) is not int:
                     raise TypeError(f"`put` must return a position or None, not {position!r}")
-                return position
+                return {"position": position}
+            case _Request.KIND_GET:
+                value = await self.method("get")(op)
+                if value is not None and (not isinstance(value, int) or isinstance(value, bool)):
+                    raise TypeError(f"`get` must return an integer or None, not {value!r}")
+                # 0 stands for content that the load never writes.
+                return {"value": value if value is None or 0 < value < 2**63 else 0}
+            case _Request.KIND_SET:
+                await self.method("set")(op)
+            case _Request.KIND_COMPARE_AND_SET:
+                stored = await self.method("compare_and_set")(op)
+                if not isinstance(stored, bool):
+                    raise TypeError(f"`compare_and_set` must return True or False, not {stored!r}")
+                return {"mismatch": not stored}
             case _Request.KIND_REQUEST:
                 await self.method("request")(op)
             case _Request.KIND_CONNECT:
@@ -457,7 +485,7 @@ class _Service(driver_pb2_grpc.DriverServicer):
                 connection._unpaused.set()
             case _:
                 raise NotImplementedError(f"unknown operation {request.kind}; update the Python package `firedrill`")
-        return None
+        return {}
 
     def method(self, name):
         if not self.has(name):

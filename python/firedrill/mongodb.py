@@ -7,7 +7,7 @@ import argparse
 import asyncio
 import contextlib
 import time
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 import pymongo
 from pymongo.errors import OperationFailure, PyMongoError
@@ -37,7 +37,7 @@ async def call(operation, timeout):
 
 
 class MongoDriver(Driver):
-    routes = idempotent = True
+    routes = idempotent = accepts_local_reads = True
     errors = (PyMongoError,)
 
     def __init__(self, w, election_timeout_ms):
@@ -48,6 +48,9 @@ class MongoDriver(Driver):
         self.members = [f"{node.name}:{node.port}" for node in self.nodes.values()]
         self.client = pymongo.AsyncMongoClient(self.members, replicaSet=NAME, w=self.w)
         self.items = self.client[NAME].items
+        self.registers = self.client[NAME].registers
+        self.linearizable = self.registers.with_options(read_concern=ReadConcern("linearizable"))
+        self.local = self.registers.with_options(read_preference=pymongo.ReadPreference.SECONDARY_PREFERRED)
         direct = {"directConnection": True, "serverSelectionTimeoutMS": 1000}
         self.admins = {name: pymongo.AsyncMongoClient(node.direct["client"], **direct).admin for name, node in self.nodes.items()}
 
@@ -77,6 +80,19 @@ class MongoDriver(Driver):
         fields = {"log": op.log, "body": op.body, "at": {"$ifNull": ["$at", "$$NOW"]}, "attempts": attempts}
         await call(self.items.update_one({"_id": f"{op.log}/{op.item:020}"}, [{"$set": fields}], upsert=True), op.timeout)
 
+    async def get(self, op):
+        found = await call((self.local if op.local else self.linearizable).find_one({"_id": op.key}), op.timeout)
+        return found and found.get("value")
+
+    async def set(self, op):
+        await call(self.registers.update_one({"_id": op.key}, {"$set": {"value": op.value}}, upsert=True), op.timeout)
+
+    async def compare_and_set(self, op):
+        # A mismatch changes the document too. Otherwise a deposed primary could report one without a majority.
+        fields = {"value": {"$cond": [{"$eq": ["$value", op.expected]}, op.value, "$value"]}, "attempt": op.value}
+        before = await call(self.registers.find_one_and_update({"_id": op.key}, [{"$set": fields}], upsert=True), op.timeout)
+        return bool(before) and before.get("value") == op.expected
+
     async def request(self, op):
         await call(self.write_marker(self.w), op.timeout)
 
@@ -86,7 +102,7 @@ class MongoDriver(Driver):
             await self.write_marker("majority", session)
             found = self.items.with_options(read_concern=ReadConcern("majority")).find({"log": log}, session=session)
             # A former secondary's natural order is not the order of the writes.
-            return enumerate([item["body"] async for item in found.sort(["at", "_id"])], start=1)
+            return sorted([(position(item), item["body"]) async for item in found])
 
     async def status(self, node):
         asked, status = self.statuses.get(node.name, (None, None))
@@ -97,6 +113,12 @@ class MongoDriver(Driver):
                 status = parse_status(await call(self.admins[node.name].command("replSetGetStatus"), STATUS_TIMEOUT))
             self.statuses[node.name] = asked, status
         return status
+
+
+def position(item):
+    """Orders items by time and number. Unlike a count, it is the same in every read."""
+    milliseconds = (item["at"] - datetime(1970, 1, 1)) // timedelta(milliseconds=1)
+    return milliseconds << 20 | int(item["_id"][-20:]) % (1 << 20)
 
 
 def parse_status(report):

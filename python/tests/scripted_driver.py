@@ -47,6 +47,18 @@ async def act(script):
 class Scripted(firedrill.Driver):
     errors = (LibraryError,)
     rejections = (ReadOnly,)
+    registers = {}
+
+    async def get(self, op):
+        return self.registers.get(op.key)
+
+    async def set(self, op):
+        self.registers[op.key] = op.value
+
+    async def compare_and_set(self, op):
+        if matches := await self.get(op) == op.expected:
+            await self.set(op)
+        return matches
 
     async def start(self):
         self.published, self.notes = asyncio.Queue(), []

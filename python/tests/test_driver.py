@@ -226,3 +226,14 @@ def test_settings_reach_a_driver_that_accepts_them():
         assert driver.perform("REQUEST", timeout_ms=7500) == OK
         status = driver.call("GetReplicaStatus", pb.GetReplicaStatusRequest(node="n1", shard=2))
         assert (status.term, status.version) == (2, repr(["g", 3, 1, 7.5, "secret", "a.test"]))
+
+
+def test_register_reports_its_value_and_a_mismatch(driver):
+    def answer(kind, **fields):
+        assert driver.outcome(request := driver.begin(kind, log="r:1", **fields)) == OK
+        return driver.answered[request]
+
+    assert driver.features.registers and not answer("GET").HasField("value")
+    answer("SET", value=1)
+    assert [answer("COMPARE_AND_SET", expected=1, value=new).mismatch for new in (2, 3)] == [False, True]
+    assert answer("GET").value == 2

@@ -1,10 +1,11 @@
 //! NATS JetStream: for each shard, one replicated stream with a subject for each log, and one durable pull consumer.
 
+mod key_value;
 mod subscribers;
 
 use std::{
     error::Error as _,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -101,6 +102,8 @@ pub struct Nats {
     stream: String,
     nodes: Vec<DriverNode>,
     sessions: Shared<Session>,
+    /// Whether the status is that of the key-value bucket, which has a leader of its own.
+    reports_bucket: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -220,6 +223,7 @@ impl System for Nats {
             stream,
             nodes,
             sessions,
+            reports_bucket: AtomicBool::new(false),
         }
     }
 
@@ -238,6 +242,8 @@ impl System for Nats {
             credentials: true,
             shards: true,
             consumer_groups: true,
+            registers: true,
+            local_reads: true,
         }
     }
 
@@ -284,6 +290,24 @@ impl System for Nats {
         acknowledgement(answer).map(Some)
     }
 
+    async fn set_up_registers(&self, address: &str, has_logs: bool) -> Result<()> {
+        self.reports_bucket.store(!has_logs, Ordering::Relaxed);
+        key_value::create(&self.sessions.connect(address).await?.jetstream, self.replicas()).await
+    }
+
+    async fn register(
+        &self,
+        session: Session,
+        request: PerformRequest,
+        response: &mut PerformResponse,
+    ) -> Result<(), Failure> {
+        tokio::select! {
+            biased;
+            answer = key_value::perform(&session.jetstream, &request, response) => answer,
+            () = session.closed() => Err(Failure::Unknown("connection lost".to_owned())),
+        }
+    }
+
     async fn consume(&self, address: &str, sink: &Sink) -> Result<()> {
         let session = timeout(CONSUMER_TIMEOUT, Session::open(address)).await??;
         tokio::select! {
@@ -328,7 +352,11 @@ impl System for Nats {
         let server = server.server_info();
         let (role, in_sync) = role(
             &serde_json::from_str(&report)?,
-            &self.stream,
+            if self.reports_bucket.load(Ordering::Relaxed) {
+                key_value::STREAM
+            } else {
+                &self.stream
+            },
             &server.server_name,
             self.replicas(),
         )?;

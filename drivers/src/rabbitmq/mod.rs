@@ -230,6 +230,8 @@ impl System for RabbitMq {
             credentials: true,
             shards: false,
             consumer_groups: true,
+            registers: false,
+            local_reads: false,
         }
     }
 
