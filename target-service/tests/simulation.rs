@@ -68,15 +68,29 @@ fn explore(bench: &Bench, inject_bug: &str, options: &[&str], code: i32) -> Valu
 #[test]
 fn explore_shrinks_a_violation_to_a_scenario_that_fails() {
     let bench = Bench::new();
-    let found = &explore(&bench, ", inject_bug: ack-before-durable", &["--seed=5"], 7)["violation"];
+    let found = &explore(&bench, ", inject_bug: ack-before-durable", &["--seed=5"], 7)["violations"][0];
     assert!(found["steps_found"] == 2 && found["steps"] == 1, "{found}");
     let rerun = bench.output(&["run", found["file"].as_str().unwrap(), "--backend", "sim"]);
     assert_output(&rerun, 7, &[found["check"].as_str().unwrap()]);
 }
 
 #[test]
-fn explore_passes_without_an_injected_bug() {
-    assert_eq!(explore(&Bench::new(), "", &["--runs=2"], 0)["passed"], 2);
+fn explore_passes_without_an_injected_bug_and_resumes() {
+    let (bench, resume) = (Bench::new(), "--resume=runs/explore-1");
+    assert_eq!(explore(&bench, "", &["--runs=1"], 0)["passed"], 1);
+    let journal = bench.read("runs/explore-1/trials.jsonl");
+    bench.write("runs/explore-1/trials.jsonl", journal + "{\"torn");
+    assert_eq!(explore(&bench, "", &["--runs=2", resume], 0)["passed"], 2);
+    assert!(
+        !bench.path("runs/explore-1/trial-4").exists(),
+        "a control and two schedules"
+    );
+    assert_output(
+        &bench.output(&["explore", "scenario.yaml", "--seed=9", resume]),
+        2,
+        &["holds another search"],
+    );
+    assert_eq!(bench.read("runs/explore-1/junit.xml").matches("<testcase").count(), 3);
 }
 
 /// Runs a scenario in virtual time, and expects an exit code and parts of the output.

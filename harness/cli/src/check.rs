@@ -15,7 +15,8 @@ use firedrill_report::RunAnalysis;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::{
-    error::FileError,
+    error::{Ended, FileError, fail},
+    jepsen,
     output::{Format, github, note, out, out_json},
 };
 
@@ -24,6 +25,7 @@ Examples:
   firedrill check runs/leader-kill/42           analyze one run again
   firedrill check runs/                         analyze every run below runs/ and return the worst exit code
   firedrill check --format json runs/leader-kill/42 | jq .recovery
+  firedrill check --model cas-register history.edn
 
 Only the history is read, so the result can differ from that of the build that recorded the run.
 Exit codes are those of `run`: 0 pass, 5 inconclusive, 6 budget exceeded, 7 check violated, ...";
@@ -37,15 +39,25 @@ const RUNS_MAX: usize = 10_000;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Run directories, or directories that contain runs
-    #[arg(required = true)]
+    /// Run directories, or directories that contain runs; with --model, one file
+    #[arg(required = true, value_name = "PATH")]
     dirs: Vec<PathBuf>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
+    #[command(flatten, next_help_heading = "Jepsen histories")]
+    jepsen: jepsen::Options,
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
+pub(crate) fn main(args: &Args) -> Ended {
+    match (args.jepsen.model, &args.dirs[..]) {
+        (None, _) => Ok(check_runs(args)),
+        (Some(model), [file]) => jepsen::check(file, model, &args.jepsen, args.format),
+        (Some(_), _) => fail(Exit::Usage, "--model checks one file at a time"),
+    }
+}
+
+fn check_runs(args: &Args) -> Exit {
     let mut exits = Vec::new();
     let mut documents = Vec::new();
     for dir in &args.dirs {
@@ -86,12 +98,18 @@ pub(crate) fn main(args: &Args) -> Exit {
 
 /// Analyzes a run directory, with a spinner if standard error is a terminal.
 pub(crate) fn analyze(run: &Path) -> Result<RunAnalysis, HistoryError> {
+    let _spinner = spinner(format!("analyzing {}", run.display()));
+    report::analyze(run)
+}
+
+/// Shows `message` until the result is dropped, if standard error is a terminal.
+pub(crate) fn spinner(message: String) -> ProgressBar {
     let spinner = ProgressBar::new_spinner()
         .with_style(ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}").expect("a valid template"))
-        .with_message(format!("analyzing {}", run.display()))
+        .with_message(message)
         .with_finish(ProgressFinish::AndClear);
     spinner.enable_steady_tick(Duration::from_millis(200));
-    report::analyze(run)
+    spinner
 }
 
 /// Returns the exit code of a command that has otherwise succeeded on the history of `run`. If that is `torn`, says so
@@ -204,7 +222,8 @@ mod tests {
     }
 
     fn check(dirs: &[&Path], format: Format) -> Exit {
-        main(&Args {
+        check_runs(&Args {
+            jepsen: jepsen::Options::default(),
             dirs: dirs.iter().map(|d| (*d).to_owned()).collect(),
             format,
         })

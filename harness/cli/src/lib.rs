@@ -19,6 +19,7 @@ mod github;
 mod grpc;
 mod heal;
 mod history;
+mod jepsen;
 mod kubernetes;
 mod list;
 mod man;
@@ -81,7 +82,7 @@ enum Command {
     Run(run::Args),
     /// Interrupt every admin operation in each of its phases, under load
     Matrix(matrix::Args),
-    /// Search random fault schedules in virtual time, and shrink a failure to a minimal scenario
+    /// Search random fault schedules for violations and slow recoveries, and shrink what fails
     Explore(explore::Args),
     /// Check that an earlier run's scenario still resolves to the same plan, and optionally rerun it
     Replay(replay::Args),
@@ -91,7 +92,7 @@ enum Command {
     Validate(validate::Args),
     /// Show a scenario's resolved timeline without running it
     Plan(plan::Args),
-    /// Analyze the history of an earlier run again
+    /// Analyze the history of an earlier run again, or check a Jepsen history for linearizability
     Check(check::Args),
     /// Print a run's history as JSON Lines, filtered by time, node, key, item or type
     History(history::Args),
@@ -168,7 +169,7 @@ fn dispatch(command: Command) -> error::Ended {
         Command::Serve(args) => serve::main(&args),
         Command::Validate(args) => validate::main(&args),
         Command::Plan(args) => Ok(plan::main(&args)),
-        Command::Check(args) => Ok(check::main(&args)),
+        Command::Check(args) => check::main(&args),
         Command::History(args) => history::main(&args),
         Command::Report(args) => report::main(&args),
         Command::Export(args) => export::main(&args),

@@ -204,7 +204,7 @@ impl<'a> Filter<'a> {
         for (name, value) in payload.as_object().into_iter().flatten() {
             match (name.as_str(), value) {
                 ("node" | "gateway", Value::String(node)) => self.nodes.offer(node),
-                ("log", Value::String(log)) => self.keys.offer(log),
+                ("log" | "key", Value::String(log)) => self.keys.offer(log),
                 ("item", Value::Number(item)) => self.items.offer_all(&item.as_u64()),
                 _ => self.visit_fields(value),
             }

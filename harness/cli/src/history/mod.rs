@@ -8,12 +8,12 @@ use std::{
     io::{self, BufWriter, StdoutLock, Write as _},
     ops::ControlFlow,
     os::fd::AsFd as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use firedrill_core::{
     base::Exit,
-    history::{Event, FILE_NAME, Reader},
+    history::{Event, FILE_NAME, History, Reader},
 };
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::Serialize;
@@ -51,6 +51,9 @@ const FLUSH_EVERY: u64 = 4096;
 pub(crate) struct Args {
     /// Run directory, or its history file
     path: PathBuf,
+    /// Print the operations as a Jepsen history instead; see docs/linearizability.md
+    #[arg(long)]
+    edn: bool,
     #[command(flatten, next_help_heading = "Filters")]
     filters: filter::Options,
 }
@@ -62,6 +65,16 @@ pub(crate) fn main(args: &Args) -> Ended {
     } else {
         args.path.clone()
     };
+    match (args.edn, args.filters.is_empty()) {
+        (true, true) => return print_edn(&file),
+        (true, false) => {
+            return fail(
+                Exit::Usage,
+                "--edn takes no filters, because part of a history cannot be checked",
+            );
+        }
+        (false, _) => {}
+    }
     let reader = Reader::open(&file).or_fail_to("read the history", Exit::Usage)?;
     let mut output = BufWriter::with_capacity(64 << 10, io::stdout().lock());
     if args.filters.is_empty() {
@@ -88,6 +101,16 @@ pub(crate) fn main(args: &Args) -> Ended {
     flushed.or_else(write_failed)?;
     filter.misses().iter().for_each(note);
     Ok(exit_for_truncation(&args.path, torn.as_deref()))
+}
+
+fn print_edn(file: &Path) -> Ended {
+    let recorded = firedrill_core::history::read(file).or_fail_to("read the history", Exit::Usage)?;
+    let mut output = BufWriter::new(io::stdout().lock());
+    for line in crate::jepsen::export(&History::new(recorded.header, recorded.events)) {
+        writeln!(output, "{line}").or_else(write_failed)?;
+    }
+    output.flush().or_else(write_failed)?;
+    Ok(exit_for_truncation(file, recorded.torn.as_deref()))
 }
 
 type Output = BufWriter<StdoutLock<'static>>;

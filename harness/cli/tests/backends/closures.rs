@@ -13,7 +13,10 @@ use std::{
 
 use firedrill::{
     check::Verdict,
-    drill::{Builder, Cluster, Error, Failure, Operations, Plane, Request, Result, Run, millis, secs},
+    drill::{
+        Builder, Cluster, Error, Failure, Operations, Plane, RegisterCall, RegisterReply, RegisterRequest, Registers,
+        Request, Result, Run, Traffic, millis, secs,
+    },
     history::Outcome,
 };
 use serde_json::json;
@@ -39,7 +42,7 @@ fn store(options: &[&str]) -> Builder {
 }
 
 /// Runs `operations` without faults. Returns the run after checking that `firedrill check` agrees with it.
-async fn run_without_faults(system: Builder, operations: Operations) -> Result<Run> {
+async fn run_without_faults(system: Builder, operations: impl Traffic) -> Result<Run> {
     let cluster = system.start().await?;
     let load = cluster.load(operations).start().await?;
     load.steady(secs(1)).await?;
@@ -246,5 +249,29 @@ pub(super) async fn fault_that_the_closure_bypasses_is_inconclusive() -> Result 
     pause(1000);
     fault.heal().await?;
     assert_inconclusive(&load.finish().await?.verdict(), "Cluster::client_address");
+    Ok(())
+}
+
+pub(super) async fn register_that_ignores_the_comparison_is_not_linearizable() -> Result {
+    for (compares, expected) in [(true, Verdict::Pass), (false, Verdict::Fail)] {
+        let values = Mutex::new(std::collections::BTreeMap::new());
+        let registers = Registers::per_second(60).through(async move |RegisterRequest { key, call, .. }| {
+            let mut values = values.lock().unwrap();
+            Ok(match call {
+                RegisterCall::Read => RegisterReply::Value(values.get(&key).copied()),
+                RegisterCall::CompareAndSet(old, _) if compares && values.get(&key) != Some(&old) => {
+                    RegisterReply::Mismatch
+                }
+                RegisterCall::Write(new) | RegisterCall::CompareAndSet(_, new) => {
+                    values.insert(key, new);
+                    RegisterReply::Written
+                }
+            })
+        });
+        assert_eq!(
+            verdict_of(&run_without_faults(store(&[]), registers).await?, "linearizable"),
+            expected
+        );
+    }
     Ok(())
 }

@@ -198,6 +198,7 @@ async fn on_disk(rig: &Rig, role: &str) -> NodeSpec {
     spec.disk = Some(DiskSpec {
         mount,
         backing: rig.dir.join("durable"),
+        writeback: std::time::Duration::MAX,
         honour_fsync: true,
     });
     spec

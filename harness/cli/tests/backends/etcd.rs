@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::cli::Run;
+use crate::{cli::Run, common::assert_output};
 
 /// Runs `steps` on the preset, with further keys of `system`.
 #[track_caller]
@@ -84,4 +84,38 @@ pub(super) fn replaces_a_member_although_the_leader_is_killed() {
     assert_eq!(members.matches(", started, ").count(), 3, "{members}");
     let is_replaced = members.contains(" n4,") && !members.contains(&format!(" {old},"));
     assert!(is_replaced, "{members}");
+}
+
+pub(super) fn only_serializable_reads_are_stale() {
+    for (reads, code) in [("linearizable", 0), ("local", 7)] {
+        let scenario = json!({
+            "version": 2,
+            "name": "etcd",
+            "description": "The followers lag.",
+            "system": { "preset": "etcd" },
+            "load": [
+                { "register": { "keys": 1, "reads": reads }, "rate": "40/s" },
+                { "put": { "keys": 1, "read_every": "500ms" }, "rate": "20/s" },
+            ],
+            "steady_state": { "for": "2s", "require": ["put.p99 < 1s", "register.p99 < 1s"] },
+            "steps": [{ "at": "0s", "delay": { "from": "leader", "to": "all", "delay": "300ms" }, "heal_after": "3s" }],
+            "settle": { "stable_for": "1s" },
+            "validity": { "lag_p99": "250ms" },
+            "status_interval": "100ms",
+        });
+        let run = Run::expect(&scenario.to_string(), "process", code, &[]);
+        run.find("checks", &json!({ "name": "stale", "verdict": "pass" }));
+        assert_eq!(
+            run.bench.read("out/report.html").contains("explains the result in red"),
+            code == 7
+        );
+        run.bench
+            .write("history.edn", run.bench.output(&["history", "out", "--edn"]).stdout);
+        assert_output(
+            &run.bench
+                .output(&["check", "--model=cas-register", "--independent", "history.edn"]),
+            code,
+            &[],
+        );
+    }
 }

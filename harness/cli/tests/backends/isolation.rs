@@ -301,3 +301,20 @@ pub(super) async fn connect_check_during_a_cut_is_a_bypass() {
         pair.rig.clock.sleep(Duration::from_millis(5)).await;
     }
 }
+
+pub(super) async fn rules_act_on_ipv6() {
+    let pair = Pair::start(Mode::OwnAddress, Vec::new()).await;
+    let mut n2 = pair.rig.node("n2", "agent").await;
+    pair.rig.signal("n2", NodeSignal::Kill).await;
+    n2.env
+        .insert(ROLE.to_owned(), format!("agent {} [::]:7000", n2.listens[0]));
+    pair.rig.start(&n2).await;
+    for (peer, own) in [("[fd77::2]:7000", "fd77::1"), ("[fe80::2%100]:7000", "fe80::1")] {
+        pair.set(|rule| (rule.cut, rule.reject) = (true, true)).await;
+        assert_eq!(pair.observe_at("source", peer).await, "ConnectionRefused");
+        for delay in [1, 0] {
+            pair.set(|rule| rule.delay = Duration::from_millis(delay)).await;
+            assert_eq!(pair.observe_at("source", peer).await, own);
+        }
+    }
+}

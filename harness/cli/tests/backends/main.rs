@@ -38,6 +38,7 @@ mod telemetry;
 mod termination;
 mod testcontainers;
 mod user_data;
+mod witnessed_faults;
 
 use std::process::ExitCode;
 
@@ -71,6 +72,7 @@ fn tests() -> Vec<Test> {
     add!([Etcd], etcd:
         replaces_a_member_although_the_leader_is_killed,
         keeps_acked_writes_over_kill_and_isolation,
+        only_serializable_reads_are_stale,
         operations_are_confirmed_by_the_nodes);
     add!([Compose, Filters], compose:
         peer_faults_take_effect_and_leave_no_rules,
@@ -147,6 +149,7 @@ fn tests() -> Vec<Test> {
         relapse_after_the_wait_for_recovery_fails_the_drill,
         example_finds_lost_writes_only_in_buffered_store,
         only_a_definite_failure_is_recorded_as_failed,
+        register_that_ignores_the_comparison_is_not_linearizable,
         late_foreign_failed_and_repeated_ids_violate_checks,
         panic_never_passes_even_after_the_timeout,
         load_continues_while_the_test_blocks_and_reports_unchecked_loss,
@@ -193,6 +196,13 @@ fn tests() -> Vec<Test> {
     for (traits, ..) in drivers::BROKERS {
         add!([], drivers(traits): broker_gets_its_verdict);
     }
+    add!([Fuse], witnessed_faults:
+        syncfs_persists_only_its_own_file_system,
+        refused_damage_is_repaired_and_unread_damage_is_inconclusive);
+    add!([Namespaces], witnessed_faults:
+        lookups_get_each_wrong_answer_until_the_heal,
+        dns_fault_without_lookups_is_inconclusive);
+    add!([], witnessed_faults: failed_assertion_outlives_a_restart);
     add!([], display: terminal_shows_phase_and_active_faults);
     add!([], clusters:
         read_back_decides_the_verdict_of_single_writes,
@@ -226,6 +236,7 @@ fn tests() -> Vec<Test> {
     }
     add!([Namespaces], isolation:
         power_loss_discards_unsent_data,
+        rules_act_on_ipv6,
         nodes_have_host_names_and_reach_listed_services,
         start_failure_names_what_the_namespaces_hid);
     add!([], isolation: connect_check_during_a_cut_is_a_bypass);

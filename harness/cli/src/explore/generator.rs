@@ -1,0 +1,297 @@
+//! Draws schedules from the faults that a system supports, within its fault model.
+//!
+//! A schedule is a sequence of rounds, each on a system that has recovered. A round is one fault, or two: the second
+//! overlaps the first, or starts at an election or at the first one's end. First faults are drawn without replacement, so
+//! a search covers them all before it repeats one.
+
+use std::collections::BTreeSet;
+
+use firedrill::scenario::{FaultModel, LoadedScenario, WhenEvent};
+use firedrill_backend::Capability;
+use firedrill_core::{base::RngStreams, target::Target};
+use firedrill_fault::{Impact, RegisteredFault, Variant};
+use rand::{Rng, RngExt as _, seq::IndexedRandom as _};
+use serde_json::{Value, json};
+
+use super::schedule::{Schedule, duration, millis};
+
+/// The timeout of the longest migration among the variants.
+const MIGRATION_MS: u64 = 300_000;
+
+/// A variant of a fault with its target.
+#[derive(Clone)]
+struct Choice {
+    kind: &'static RegisteredFault,
+    variant: Variant,
+    /// `None` if the variant takes none.
+    target: Option<Target>,
+    /// The number of nodes in its system.
+    nodes: usize,
+    /// The step without its times.
+    step: Value,
+}
+
+impl Choice {
+    fn hits(&self) -> usize {
+        match self.target {
+            Some(Target::All) => self.nodes,
+            Some(Target::Majority) => self.nodes / 2 + 1,
+            Some(Target::Minority) => (self.nodes - 1) / 2,
+            _ => 1,
+        }
+    }
+
+    const fn stops_nodes(&self) -> bool {
+        !matches!(self.variant.impact, Impact::Partition | Impact::Degradation)
+    }
+
+    const fn needs_leader(&self) -> bool {
+        matches!(self.target, Some(Target::Leader | Target::AnyFollower))
+    }
+
+    /// Returns whether it is likely to find its target, and to meet traffic, at `event` after `first`.
+    fn can_follow(&self, first: &Self, event: WhenEvent) -> bool {
+        let leaves_a_pair = first.kind.heals && (!first.stops_nodes() || first.hits() + 2 <= first.nodes);
+        let is_sharp = |it: &Self| matches!(it.variant.impact, Impact::Down | Impact::PowerLoss | Impact::Partition);
+        let fits = match event {
+            WhenEvent::LeaderElected => {
+                leaves_a_pair
+                    && [first, self]
+                        .into_iter()
+                        .all(|it| it.target == Some(Target::Leader) && is_sharp(it))
+            }
+            WhenEvent::Injected if first.stops_nodes() => {
+                leaves_a_pair && self.target.is_none() && self.variant.impact == Impact::Degradation
+            }
+            WhenEvent::Injected => is_sharp(self) && self.stops_nodes() && !self.needs_leader(),
+            _ => is_sharp(self) && !self.needs_leader(),
+        };
+        fits && self.kind.heals && self.step["system"] == first.step["system"]
+    }
+}
+
+pub(super) struct Generator {
+    base: Schedule,
+    model: FaultModel,
+    settle_ms: u64,
+    /// When the scenario's own steps end, and whether all are migrations.
+    own_end_ms: u64,
+    only_migrates: bool,
+    choices: Vec<Choice>,
+    /// The indexes of the choices that have not begun a round lately.
+    undrawn: Vec<usize>,
+}
+
+impl Generator {
+    /// `with_leader` names the systems whose nodes report a leader.
+    pub(super) fn new(base: &Schedule, backend: &str, with_leader: &BTreeSet<String>) -> Result<Self, String> {
+        let LoadedScenario { scenario, .. } = base.load()?;
+        let mut generator = Self {
+            base: base.clone(),
+            model: scenario.fault_model.clone().unwrap_or_default(),
+            settle_ms: scenario.settle.timeout.as_millis(),
+            own_end_ms: base.plan(backend)?.steps_end_ms(),
+            only_migrates: scenario.steps.iter().all(|it| !it.fault.info().heals),
+            choices: Vec::new(),
+            undrawn: Vec::new(),
+        };
+        let kinds = firedrill_fault::all()
+            .iter()
+            .filter(|kind| !generator.model.exclude.iter().any(|it| it == kind.name));
+        let variants = Vec::from_iter(kinds.flat_map(|kind| kind.variants.iter().map(move |it| (kind, *it))));
+        for (name, system) in scenario.systems() {
+            let spares = system.spare_names();
+            let nodes = system.topology().nodes.len() - spares.len();
+            // The scenario's own steps may have a use for them.
+            let spare = spares.first().filter(|_| scenario.steps.is_empty());
+            for &(kind, variant) in variants
+                .iter()
+                .filter(|it| spare.is_some() || !it.1.parameters.contains("$spare"))
+            {
+                for target in targets(variant, nodes, with_leader.contains(name)) {
+                    let parameters = variant
+                        .parameters
+                        .replace("$nodes", "$node")
+                        .replace("$node", &json!(target).to_string());
+                    let parameters =
+                        serde_saphyr::from_str::<Value>(&parameters.replace("$spare", &json!(spare).to_string()));
+                    let mut step = json!({ kind.name: parameters.map_err(|error| format!("`{}` has an invalid variant: {error}", kind.name))? });
+                    if scenario.system.is_none() {
+                        step["system"] = name.into();
+                    }
+                    let choice = Choice {
+                        kind,
+                        variant,
+                        target,
+                        nodes,
+                        step: step.clone(),
+                    };
+                    step["at"] = duration(0);
+                    let has_links = |plan: firedrill::plan::Plan| {
+                        nodes > 1 || !plan.steps[0].fault.needs().contains(&Capability::LINKS)
+                    };
+                    if generator.allows(&[], &[&choice])
+                        && base.with_steps(vec![step]).plan(backend).is_ok_and(has_links)
+                    {
+                        generator.choices.push(choice);
+                    }
+                }
+            }
+        }
+        match generator.choices.is_empty() {
+            true => Err(format!(
+                "no fault fits this system, its `fault_model` and the backend `{backend}`"
+            )),
+            false => Ok(generator),
+        }
+    }
+
+    pub(super) fn kinds(&self) -> BTreeSet<&'static str> {
+        self.choices.iter().map(|it| it.kind.name).collect()
+    }
+
+    /// Returns whether the fault model allows `round` after the `earlier` rounds.
+    fn allows(&self, earlier: &[&Choice], round: &[&Choice]) -> bool {
+        let count = |all: &[&Choice], impact| {
+            all.iter()
+                .filter(|it| it.variant.impact == impact)
+                .map(|it| it.hits())
+                .sum::<usize>()
+        };
+        let (model, nodes, all) = (&self.model, round[0].nodes, [earlier, round].concat());
+        // Damage can stay unnoticed, so it adds up, also with a disk that is lost meanwhile.
+        let damaged = count(&all, Impact::Corruption);
+        let repeats_migration =
+            |it: &&Choice| !it.kind.heals && earlier.iter().any(|other| other.kind.name == it.kind.name);
+        model.down.allows(
+            round.iter().filter(|it| it.stops_nodes()).map(|it| it.hits()).sum(),
+            nodes,
+        ) && model.power_loss.allows(count(round, Impact::PowerLoss), nodes)
+            && model.disk_loss.allows(count(round, Impact::DiskLoss), nodes)
+            && (damaged == 0 || model.corruption.allows(damaged + count(&all, Impact::DiskLoss), nodes))
+            && !round.iter().any(repeats_migration)
+    }
+
+    /// Returns the index of a random choice that `fits`, by weight.
+    fn pick(&self, rng: &mut impl Rng, fits: impl Fn(usize, &Choice) -> bool) -> Option<usize> {
+        let fitting = self.choices.iter().enumerate().filter(|(index, it)| fits(*index, it));
+        let lots = fitting.flat_map(|(index, it)| std::iter::repeat_n(index, it.variant.weight.pow(2) as usize));
+        Vec::from_iter(lots).choose(rng).copied()
+    }
+
+    /// Returns a step that begins at `start`. Most last long enough for a failover.
+    fn step(&self, choice: &Choice, start: (&str, Value), rng: &mut impl Rng) -> Value {
+        let (mut step, longest) = (choice.step.clone(), self.model.longest.as_millis() / 100);
+        step[start.0] = start.1;
+        if choice.kind.heals {
+            let range = if rng.random_ratio(2, 3) {
+                longest * 3 / 4..=longest
+            } else {
+                10..=longest / 2
+            };
+            step["heal_after"] = duration(100 * rng.random_range(range));
+        }
+        step
+    }
+
+    /// Returns a variation of a schedule, to see whether its recovery can be slower still.
+    pub(super) fn vary(&self, schedule: &Schedule, seed: u64) -> Schedule {
+        schedule
+            .varied(
+                self.model.longest.as_millis(),
+                &mut RngStreams::new(seed).stream("explore"),
+            )
+            .with("seed", seed.into())
+    }
+
+    /// Returns the scenario's own steps with up to `count` random faults. The first may fall among those steps.
+    pub(super) fn draw(&mut self, seed: u64, count: usize) -> Schedule {
+        let (rng, longest_ms) = (
+            &mut RngStreams::new(seed).stream("explore"),
+            self.model.longest.as_millis(),
+        );
+        let (mut steps, mut drawn, mut undrawn) = (self.base.steps().to_vec(), Vec::new(), self.undrawn.clone());
+        let can_interfere = |_, it: &Choice| {
+            it.kind.heals && it.hits() == 1 && !it.needs_leader() && (self.only_migrates || !it.stops_nodes())
+        };
+        if !steps.is_empty()
+            && (self.only_migrates || rng.random())
+            && let Some(index) = self.pick(rng, can_interfere)
+        {
+            let at_ms = 100 * rng.random_range(0..=self.own_end_ms / 100 + 10);
+            let place = steps
+                .iter()
+                .position(|it| millis(&it["at"]).is_none_or(|own| own > at_ms));
+            steps.insert(
+                place.unwrap_or(steps.len()),
+                self.step(&self.choices[index], ("at", duration(at_ms)), rng),
+            );
+            drawn.push(&self.choices[index]);
+        }
+        let mut lasts_ms = self.own_end_ms + MIGRATION_MS;
+        while drawn.len() < count {
+            if !undrawn.iter().any(|it| self.allows(&drawn, &[&self.choices[*it]])) {
+                // `minority` only stands in for a leader that may not exist.
+                undrawn = (0..self.choices.len())
+                    .filter(|it| self.choices[*it].target != Some(Target::Minority))
+                    .collect();
+            }
+            let Some(index) = self.pick(rng, |index, it| undrawn.contains(&index) && self.allows(&drawn, &[it])) else {
+                break;
+            };
+            undrawn.retain(|it| *it != index);
+            let first = &self.choices[index];
+            let start = match steps.is_empty() {
+                true => ("at", duration(1000)),
+                false => (
+                    "when",
+                    json!({ "event": WhenEvent::Recovered, "timeout": duration(lasts_ms + self.settle_ms) }),
+                ),
+            };
+            let step = self.step(first, start, rng);
+            let first_ms = millis(&step["heal_after"]).unwrap_or(MIGRATION_MS);
+            lasts_ms = first_ms.max(longest_ms);
+            steps.push(step);
+
+            let event = [WhenEvent::Injected, WhenEvent::LeaderElected, WhenEvent::Healed][rng.random_range(0..3)];
+            let second = self.pick(rng, |_, it| {
+                it.can_follow(first, event) && self.allows(&drawn, &[first, it])
+            });
+            drawn.push(first);
+            if let Some(second) = second.filter(|_| drawn.len() < count && rng.random_ratio(2, 3)) {
+                let mut when = json!({ "event": event, "timeout": duration(lasts_ms + self.settle_ms) });
+                match event {
+                    WhenEvent::Injected => when["delay"] = duration(100 * rng.random_range(5..first_ms / 100)),
+                    // The leader may keep its place.
+                    WhenEvent::LeaderElected => {
+                        (when["timeout"], when["start_on_timeout"]) = (duration(2 * longest_ms), true.into())
+                    }
+                    _ => {}
+                }
+                steps.push(self.step(&self.choices[second], ("when", when), rng));
+                drawn.push(&self.choices[second]);
+            }
+        }
+        self.undrawn = undrawn;
+        self.base.with_steps(steps).with("seed", seed.into())
+    }
+}
+
+fn targets(variant: Variant, nodes: usize, has_leader: bool) -> Vec<Option<Target>> {
+    if !variant.parameters.contains("$node") {
+        return vec![None];
+    }
+    let mut targets = match has_leader {
+        true if nodes > 2 => vec![Target::Leader, Target::AnyFollower, Target::Minority],
+        true if nodes == 2 => vec![Target::Leader, Target::AnyFollower],
+        _ => vec![Target::Random(1)],
+    };
+    if variant.parameters.contains("$nodes") {
+        targets.extend(
+            [Target::All, Target::Majority]
+                .into_iter()
+                .take(nodes.saturating_sub(1)),
+        );
+    }
+    targets.into_iter().map(Some).collect()
+}

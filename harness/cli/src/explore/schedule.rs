@@ -1,0 +1,317 @@
+//! The scenarios that `explore` runs, and how they are simplified.
+
+use std::{collections::BTreeSet, path::Path};
+
+use firedrill::{
+    plan,
+    scenario::{self, LoadedScenario, Preset},
+};
+use firedrill_backend::Capability;
+use firedrill_core::base::{Exit, HumanDuration};
+use rand::{Rng, RngExt as _};
+use serde_json::{Value, json};
+
+use crate::{
+    error::{Ended, OrExit as _, fail},
+    output::colour,
+    scenarios,
+};
+
+/// The keys that a schedule keeps, in the order in which they are written.
+const KEYS: &[&str] = &[
+    "version",
+    "name",
+    "description",
+    "seed",
+    "system",
+    "systems",
+    "load",
+    "steady_state",
+    "steps",
+    "settle",
+    "drain_timeout",
+    "status_interval",
+    "validity",
+    "expect",
+    "fault_model",
+];
+/// Minimum time to recover and to drain. The scenario's own timeouts were chosen for its own steps.
+const TIMEOUT_MIN: HumanDuration = HumanDuration::from_secs(60);
+/// Durations are not halved below this, which is less than an election timeout.
+const SHORTEST_MS: u64 = 200;
+
+/// A scenario document that is valid in any directory.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Schedule {
+    pub(super) document: Value,
+    /// Whether `disk: volatile` is added when a step needs it. Without it, the system runs faster.
+    adds_disk: bool,
+}
+
+impl Schedule {
+    /// Returns a schedule without steps for a preset, a preset file or the system of a scenario.
+    pub(super) fn of_system(name: &str) -> Ended<Self> {
+        let file = scenarios::find(name).filter(|_| Preset::named(name).is_err());
+        let preset = match file {
+            None => json!(
+                Preset::named(name)
+                    .or_else(|why| fail(Exit::Usage, format!("there is no such file, and {why}")))?
+                    .name
+            ),
+            Some(file) if scenario::load_preset(&file).is_some() => {
+                json!(std::path::absolute(file).or_exit(Exit::Usage)?.display().to_string())
+            }
+            Some(file) => {
+                return Ok(
+                    Self::of_scenario(&scenarios::load_variant(&file, scenario::SCALED, None)?).with_steps(Vec::new()),
+                );
+            }
+        };
+        let document = json!({
+            "version": scenario::VERSION,
+            "name": "explored",
+            "description": format!("A fault schedule for {name}."),
+            "system": { "preset": preset },
+        });
+        let loaded = scenario::read("--system", &format!("{document:#}"))
+            .or_else(|error| fail(Exit::Invalid, error.render(colour())))?;
+        Ok(Self::new(document, &loaded))
+    }
+
+    pub(super) fn of_scenario(loaded: &LoadedScenario) -> Self {
+        let mut document = json!(loaded.scenario);
+        document["description"] = format!("A fault schedule for {}.", loaded.scenario.name).into();
+        for (name, _) in loaded.scenario.systems() {
+            for key in ["compose", "tls/ca"]
+                .into_iter()
+                .flat_map(|key| [format!("/system/{key}"), format!("/systems/{name}/{key}")])
+            {
+                if let Some(Value::String(relative)) = document.pointer_mut(&key)
+                    && let Ok(absolute) = std::path::absolute(Path::new(&loaded.path).with_file_name(&relative))
+                {
+                    *relative = absolute.display().to_string();
+                }
+            }
+        }
+        for (index, own) in loaded.scenario.steps.iter().enumerate() {
+            let step = &mut document["steps"][index];
+            if let Some(outcome) = step[own.fault.kind()].get_mut("expect_outcome") {
+                *outcome = "completed_or_aborted".into();
+            }
+            // Later faults wait for the system to recover.
+            if own.fault.info().heals && own.heal_after.is_none() && own.fault.duration().is_none() {
+                step["heal_after"] = json!(loaded.scenario.fault_model.clone().unwrap_or_default().longest);
+            }
+        }
+        Self::new(document, loaded)
+    }
+
+    /// Drops the expected outcomes, and all thresholds except those on loss, which a guarantee may rest on.
+    fn new(mut document: Value, LoadedScenario { scenario, .. }: &LoadedScenario) -> Self {
+        let losses = scenario
+            .expect
+            .slo
+            .iter()
+            .filter(|it| it.metric.name == "lost" && !it.select.contains_key("fault"));
+        document["expect"]["slo"] = json!(Vec::from_iter(losses));
+        for key in ["recovery", "operations", "violates"] {
+            document["expect"][key] = json!([]);
+        }
+        document["expect"].as_object_mut().map(|it| it.remove("exit"));
+        document["settle"]["timeout"] = json!(scenario.settle.timeout.max(TIMEOUT_MIN));
+        document["drain_timeout"] = json!(scenario.drain_timeout.max(TIMEOUT_MIN));
+        let system = json!(scenario.system);
+        Self {
+            document,
+            adds_disk: system["disk"].is_null() && system.to_string().contains("{disk}"),
+        }
+    }
+
+    pub(super) fn load(&self) -> Result<LoadedScenario, String> {
+        scenario::read("schedule.yaml", &self.yaml()).map_err(|error| error.to_string())
+    }
+
+    /// Fails if the system, the backend or this machine cannot run it.
+    pub(super) fn plan(&self, backend: &str) -> Result<plan::Plan, String> {
+        let plan = plan::plan(&self.load()?, None, backend).map_err(|error| error.to_string())?;
+        // A cluster's controller checks its own capabilities.
+        let missing = (backend != crate::kubernetes::BACKEND).then(|| plan::missing(&plan));
+        missing.flatten().map_or(Ok(plan), Err)
+    }
+
+    pub(super) fn seed(&self) -> u64 {
+        self.document["seed"].as_u64().unwrap_or(1)
+    }
+
+    pub(super) fn steps(&self) -> &[Value] {
+        self.document["steps"].as_array().map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn with_steps(&self, steps: Vec<Value>) -> Self {
+        self.with("steps", steps.into())
+    }
+
+    pub(super) fn with(&self, key: &str, value: Value) -> Self {
+        let mut changed = self.clone();
+        changed.document[key] = value;
+        changed
+    }
+
+    /// Returns the kind and the parameters of each step.
+    fn faults(&self) -> impl Iterator<Item = (&'static firedrill_fault::RegisteredFault, &Value)> {
+        let keys = self.steps().iter().filter_map(Value::as_object).flatten();
+        keys.filter_map(|(key, parameters)| Some((firedrill_fault::find(key)?, parameters)))
+    }
+
+    pub(super) fn kinds(&self) -> BTreeSet<&'static str> {
+        self.faults().map(|it| it.0.name).collect()
+    }
+
+    /// Returns a line such as `kill leader, partition`.
+    pub(super) fn outline(&self) -> String {
+        let faults =
+            self.faults().map(
+                |(kind, parameters)| match parameters.get("target").unwrap_or(parameters).as_str() {
+                    Some(target) => format!("{} {target}", kind.name),
+                    None => kind.name.to_owned(),
+                },
+            );
+        faults
+            .reduce(|all, next| format!("{all}, {next}"))
+            .unwrap_or_else(|| "no faults".to_owned())
+    }
+
+    fn with_disk(&self) -> Self {
+        let mut changed = self.clone();
+        if self.adds_disk
+            && self
+                .faults()
+                .flat_map(|it| it.0.needs)
+                .any(|it| [Capability::VOLATILE_DISK, Capability::FUSE_DISK].contains(it))
+        {
+            changed.document["system"]["disk"] = "volatile".into();
+        }
+        changed
+    }
+
+    pub(super) fn yaml(&self) -> String {
+        let document = self.with_disk().document;
+        let present = KEYS.iter().filter_map(|key| Some(json!({ *key: document.get(key)? })));
+        // Serialising a `Value` cannot fail.
+        present
+            .map(|entry| serde_saphyr::to_string(&entry).unwrap_or_default())
+            .collect()
+    }
+
+    /// Returns the same system, disks and load without faults. It stays steady for as long as they would last.
+    pub(super) fn control(&self) -> Self {
+        let mut control = self.with_disk().with_steps(Vec::new());
+        let steady = self.load().map(|it| it.scenario.steady_state).unwrap_or_default();
+        let faults_ms: u64 = self.steps().iter().filter_map(|it| millis(&it["heal_after"])).sum();
+        control.document["steady_state"]["for"] = duration(steady.lasts.as_millis() + faults_ms);
+        control.document["steady_state"]["timeout"] = duration(steady.timeout.as_millis() + faults_ms);
+        control
+    }
+
+    /// Returns the same faults with other durations, from half to twice their own and up to `longest_ms`.
+    pub(super) fn varied(&self, longest_ms: u64, rng: &mut impl Rng) -> Self {
+        let mut steps = self.steps().to_vec();
+        // Other steps may count on the end of one that has a fixed time.
+        let last_timed = steps.iter().rposition(|it| it.get("at").is_some()).unwrap_or(0);
+        for lasts in steps[last_timed..]
+            .iter_mut()
+            .filter(|it| it.get("every").is_none())
+            .filter_map(|it| it.get_mut("heal_after"))
+        {
+            let ms = millis(lasts).unwrap_or(0) * rng.random_range(5..=20) / 1000 * 100;
+            *lasts = duration(ms.clamp(1000, longest_ms));
+        }
+        self.with_steps(steps)
+    }
+
+    /// Returns the steps whose indexes `is_kept` accepts. A wait for recovery passes to the next one that stays, so that
+    /// faults which the fault model keeps apart never meet.
+    fn only(&self, is_kept: impl Fn(usize) -> bool) -> Self {
+        let (mut steps, mut wait) = (Vec::new(), None);
+        for (index, step) in self.steps().iter().enumerate() {
+            if waits_for_recovery(step) {
+                wait = wait.or(Some(step["when"].clone()));
+            }
+            let Some(mut step) = step.as_object().filter(|_| is_kept(index)).cloned() else {
+                continue;
+            };
+            match (step.remove("when"), wait.take()) {
+                (Some(_), _) if steps.is_empty() => step.insert("at".to_owned(), duration(1000)),
+                (Some(own), wait) => step.insert("when".to_owned(), wait.unwrap_or(own)),
+                (None, _) => None,
+            };
+            steps.push(step.into());
+        }
+        self.with_steps(steps)
+    }
+
+    /// Returns schedules with fewer steps: each part between two recoveries alone, and then all but one step.
+    pub(super) fn reductions(&self) -> Vec<Self> {
+        let count = self.steps().len();
+        let edges =
+            Vec::from_iter((0..=count).filter(|it| *it == 0 || self.steps().get(*it).is_none_or(waits_for_recovery)));
+        let parts = edges
+            .windows(2)
+            .map(|edges| self.only(|it| (edges[0]..edges[1]).contains(&it)));
+        let all = parts.chain((0..count).rev().map(|index| self.only(|it| it != index)));
+        all.filter(|it| (1..count).contains(&it.steps().len())).collect()
+    }
+
+    /// Returns schedules with one load less, or with one rate, user count or time halved. Some may be invalid.
+    pub(super) fn refinements(&self) -> Vec<Self> {
+        let mut simpler = Vec::new();
+        let mut add = |change: &dyn Fn(&mut Value) -> Option<()>| {
+            let mut changed = self.clone();
+            simpler.extend(change(&mut changed.document).map(|()| changed));
+        };
+        for index in 0..self.document["load"].as_array().map_or(0, Vec::len) {
+            add(&|it| {
+                it["load"]
+                    .as_array_mut()
+                    .filter(|all| all.len() > 1)
+                    .map(|all| drop(all.remove(index)))
+            });
+            add(&|it| halve_rate(&mut it["load"][index]["rate"]));
+            add(&|it| halve_users(&mut it["load"][index]));
+        }
+        for index in 0..self.steps().len() {
+            for key in ["/heal_after", "/at", "/when/delay"] {
+                add(&|it| halve_duration(it["steps"][index].pointer_mut(key)?));
+            }
+        }
+        simpler
+    }
+}
+
+pub(super) fn waits_for_recovery(step: &Value) -> bool {
+    step["when"]["event"] == json!(scenario::WhenEvent::Recovered)
+}
+
+pub(super) fn millis(value: &Value) -> Option<u64> {
+    Some(value.as_str()?.parse::<HumanDuration>().ok()?.as_millis())
+}
+
+pub(super) fn duration(ms: u64) -> Value {
+    json!(HumanDuration::from_millis(ms))
+}
+
+fn halve_duration(value: &mut Value) -> Option<()> {
+    let half = millis(value)? / 200 * 100;
+    (half >= SHORTEST_MS).then(|| *value = duration(half))
+}
+
+fn halve_rate(rate: &mut Value) -> Option<()> {
+    let per_second: u64 = rate.as_str()?.strip_suffix("/s")?.parse().ok()?;
+    (per_second >= 20).then(|| *rate = format!("{}/s", per_second / 2).into())
+}
+
+fn halve_users(load: &mut Value) -> Option<()> {
+    let users = load.as_object_mut()?.values_mut().find_map(|it| it.get_mut("users"))?;
+    let count = users.as_u64()?;
+    (count >= 4).then(|| *users = (count / 2).into())
+}

@@ -1,0 +1,221 @@
+//! Decides which schedule runs next: a control, a random one, a variation of the slowest, or a simplification.
+
+use firedrill_core::base::{Exit, HumanDuration};
+
+use super::{
+    generator::Generator,
+    schedule::Schedule,
+    trial::{Failure, Runner, Trial},
+};
+use crate::{
+    error::{Ended, OrExit as _, fail},
+    output::note,
+};
+
+const RUNS_DEFAULT: u32 = 20;
+/// Every so many schedules, one is a variation of the slowest.
+const VARY_EVERY: usize = 5;
+/// Attempts at a control that reaches a verdict.
+const CONTROL_ATTEMPTS: usize = 3;
+
+/// How much to search.
+#[derive(Debug, clap::Args)]
+pub(super) struct Limits {
+    /// Start no new schedule after this time, such as 30m
+    #[arg(long = "for", value_name = "DURATION")]
+    pub(super) time: Option<HumanDuration>,
+    /// Number of schedules to try [default: 20, or unlimited with --for]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) runs: Option<u32>,
+    /// Random faults per schedule
+    #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=50))]
+    pub(super) faults: u32,
+    /// Seed of the first schedule; the others follow consecutively
+    #[arg(long, default_value_t = 1)]
+    pub(super) seed: u64,
+    /// Time for shrinking each violation
+    #[arg(long, value_name = "DURATION", default_value = "6m")]
+    pub(super) shrink_for: HumanDuration,
+    /// Runs of a shrunk schedule, and the most attempts at each simplification [default: 3, or 1 in virtual time]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub(super) trials: Option<u32>,
+    /// Continue after a violation, and shrink only those that need other kinds of fault or violate another check
+    #[arg(long)]
+    pub(super) keep_going: bool,
+}
+
+/// A violation and its smallest known reproduction.
+pub(super) struct Violation {
+    pub(super) failure: Failure,
+    pub(super) steps_found: usize,
+    pub(super) schedule: Schedule,
+    /// A run of `schedule` that shows it.
+    pub(super) trial: Trial,
+    /// False until shrinking has tried every simplification.
+    pub(super) is_minimal: bool,
+    /// New runs of `schedule`, which took no part in choosing it.
+    pub(super) repeats: Vec<Trial>,
+    pub(super) control: Option<Trial>,
+}
+
+/// What a search has found. It is valid after every trial.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) schedules: Vec<(Schedule, Trial)>,
+    pub(super) violations: Vec<Violation>,
+    /// The kinds of fault that could be drawn.
+    pub(super) kinds: Vec<&'static str>,
+    pub(super) elapsed_ms: u64,
+}
+
+impl Findings {
+    /// Returns the schedules that have a verdict and a recovery time, the slowest last.
+    pub(super) fn by_recovery(&self) -> Vec<(f64, &Schedule, &Trial)> {
+        let decided = self.schedules.iter().rev().filter(|it| it.1.no_verdict.is_none());
+        let mut all =
+            Vec::from_iter(decided.filter_map(|(schedule, trial)| Some((trial.recovery_ms?, schedule, trial))));
+        all.sort_by(|a, b| a.0.total_cmp(&b.0));
+        all
+    }
+}
+
+pub(super) struct Search<'a, R> {
+    pub(super) limits: &'a Limits,
+    pub(super) backend: &'a str,
+    /// Whether runs repeat exactly.
+    pub(super) is_exact: bool,
+    pub(super) runner: R,
+    pub(super) findings: Findings,
+}
+
+impl<R: Runner> Search<'_, R> {
+    pub(super) async fn explore(&mut self, base: &Schedule) -> Ended<()> {
+        let (limits, empty) = (self.limits, base.with_steps(Vec::new()));
+        let control = self.control(&empty).await?;
+        if let Some(why) = &control.no_verdict {
+            return fail(
+                Exit::Inconclusive,
+                format!("the system reaches no verdict even without faults: {why}"),
+            );
+        } else if let Some(failure) = control.failures.first() {
+            return self.investigate(failure.clone(), empty, control).await;
+        }
+        let mut generator = Generator::new(base, self.backend, &control.with_leader).or_exit(Exit::Capability)?;
+        self.findings.kinds = Vec::from_iter(generator.kinds());
+        note(&format!("drawing from {}", self.findings.kinds.join(", ")));
+        let runs = limits
+            .runs
+            .unwrap_or(if limits.time.is_some() { u32::MAX } else { RUNS_DEFAULT });
+        for number in 1.. {
+            let is_over = number > runs as usize
+                || limits
+                    .time
+                    .is_some_and(|time| self.findings.elapsed_ms >= time.as_millis());
+            if is_over && !self.runner.is_replaying() {
+                break;
+            }
+            let seed = limits.seed.wrapping_add(number as u64 - 1);
+            let schedule = match self.findings.by_recovery().last() {
+                Some((_, slowest, _)) if number.is_multiple_of(VARY_EVERY) => generator.vary(slowest, seed),
+                _ => generator.draw(seed, limits.faults as usize),
+            };
+            let trial = self.run(&schedule, &format!("seed {seed}")).await?;
+            self.findings.schedules.push((schedule.clone(), trial.clone()));
+            let known = self
+                .findings
+                .violations
+                .iter()
+                .filter(|it| it.schedule.kinds().is_subset(&schedule.kinds()));
+            if let Some(failure) = trial
+                .failures
+                .iter()
+                .find(|failure| !known.clone().any(|it| it.trial.violates(&failure.check)))
+            {
+                self.investigate(failure.clone(), schedule, trial).await?;
+                if !limits.keep_going && !self.runner.is_replaying() {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn run(&mut self, schedule: &Schedule, purpose: &str) -> Ended<Trial> {
+        let seconds = self.findings.elapsed_ms / 1000;
+        let trial = self
+            .runner
+            .run(
+                schedule,
+                &format!("[{:>2}:{:02}] {purpose}:", seconds / 60, seconds % 60),
+            )
+            .await?;
+        self.findings.elapsed_ms += trial.took_ms;
+        Ok(trial)
+    }
+
+    async fn control(&mut self, schedule: &Schedule) -> Ended<Trial> {
+        let (control, mut attempts) = (schedule.control(), 0);
+        loop {
+            let trial = self.run(&control, "control").await?;
+            attempts += 1;
+            if trial.no_verdict.is_none() || self.is_exact || attempts == CONTROL_ATTEMPTS {
+                return Ok(trial);
+            }
+        }
+    }
+
+    fn trials(&self) -> usize {
+        self.limits.trials.unwrap_or(if self.is_exact { 1 } else { 3 }) as usize
+    }
+
+    /// Shrinks and repeats a violation. It is kept even if that is interrupted.
+    async fn investigate(&mut self, failure: Failure, schedule: Schedule, trial: Trial) -> Ended<()> {
+        let mut found = Violation {
+            failure,
+            steps_found: schedule.steps().len(),
+            schedule,
+            trial,
+            is_minimal: false,
+            repeats: Vec::new(),
+            control: None,
+        };
+        let work = async {
+            self.shrink(&mut found).await?;
+            for _ in 0..self.trials() {
+                found.repeats.push(self.run(&found.schedule, "repeat").await?);
+            }
+            found.control = Some(self.control(&found.schedule).await?);
+            Ok(())
+        };
+        let result = work.await;
+        self.findings.violations.push(found);
+        result
+    }
+
+    /// Tries the simplifications in turn, each up to `trials` times, and starts over from one that fails too.
+    async fn shrink(&mut self, found: &mut Violation) -> Ended<()> {
+        let (deadline_ms, mut misses) = (
+            self.findings.elapsed_ms + self.limits.shrink_for.as_millis(),
+            Vec::new(),
+        );
+        loop {
+            let mut simpler = found.schedule.reductions();
+            // On a real system, these would trade the reproduction rate for a few seconds.
+            simpler.extend(found.schedule.refinements().into_iter().filter(|_| self.is_exact));
+            let counted = simpler
+                .into_iter()
+                .map(|it| (misses.iter().filter(|missed| **missed == it).count(), it));
+            let open = counted.filter(|(count, it)| *count < self.trials() && it.load().is_ok());
+            let next = open.min_by_key(|it| it.0);
+            found.is_minimal = next.is_none();
+            let Some((_, next)) = next.filter(|_| self.findings.elapsed_ms < deadline_ms) else {
+                return Ok(());
+            };
+            let trial = self.run(&next, "shrink").await?;
+            match trial.failures.iter().find(|it| it.check == found.failure.check) {
+                Some(failure) => (found.failure, found.schedule, found.trial) = (failure.clone(), next, trial),
+                None => misses.push(next),
+            }
+        }
+    }
+}

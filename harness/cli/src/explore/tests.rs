@@ -1,0 +1,157 @@
+//! Tests the generator, and the search against scripted results.
+
+use std::collections::BTreeSet;
+
+use firedrill_core::base::HumanDuration;
+use serde_json::{Value, json};
+
+use super::{
+    generator::Generator,
+    schedule::waits_for_recovery,
+    trial::{Failure, Runner, Trial},
+    *,
+};
+
+fn base(model: &str) -> Schedule {
+    let file = format!(
+        "version: 2
+name: x
+description: Three nodes.
+system: {{ kind: messaging, nodes: 3, shards: 1 }}
+load: [{{ send: {{ users: 8 }}, rate: 40/s }}]
+fault_model: {{ {model} }}
+expect: {{ slo: [send.p99 < 1s, deliver.lost < 5] }}"
+    );
+    Schedule::of_scenario(&scenario::read("x.yaml", &file).unwrap())
+}
+
+fn schedules(model: &str) -> (Vec<Schedule>, BTreeSet<&'static str>) {
+    let mut generator = Generator::new(&base(model), "sim", &["main".to_owned()].into()).unwrap();
+    ((0..40).map(|seed| generator.draw(seed, 6)).collect(), generator.kinds())
+}
+
+#[test]
+fn schedules_are_valid_and_cover_every_kind_and_trigger() {
+    let (all, kinds) = schedules("");
+    for schedule in &all {
+        let plan = schedule.plan("sim").unwrap();
+        assert_eq!(
+            (plan.steps.len(), json!(plan.expect.slo)),
+            (6, json!(["deliver.lost < 5"]))
+        );
+    }
+    assert_eq!(BTreeSet::from_iter(all.iter().flat_map(Schedule::kinds)), kinds);
+    assert!(kinds.contains("transfer_leader") && !kinds.contains("disk_delay"));
+    let events = all
+        .iter()
+        .flat_map(Schedule::steps)
+        .filter_map(|it| it["when"]["event"].as_str());
+    assert_eq!(
+        BTreeSet::from_iter(events),
+        ["healed", "injected", "leader_elected", "recovered"].into()
+    );
+}
+
+#[test]
+fn schedules_and_their_reductions_stay_within_the_fault_model() {
+    let most_without_power = |all: &[Schedule]| {
+        let hits = |step: &Value| {
+            step["power_loss"]
+                .as_str()
+                .map_or(0, |it| if ["all", "majority"].contains(&it) { 2 } else { 1 })
+        };
+        let all = [all.to_vec(), all.iter().flat_map(Schedule::reductions).collect()].concat();
+        let rounds = all
+            .iter()
+            .flat_map(|it| it.steps().chunk_by(|_, next| !waits_for_recovery(next)));
+        rounds.map(|round| round.iter().map(hits).sum::<u32>()).max()
+    };
+    let (limited, kinds) = schedules("power_loss: minority, exclude: [freeze]");
+    assert_eq!(
+        (most_without_power(&limited), kinds.contains("freeze")),
+        (Some(1), false)
+    );
+    assert!(most_without_power(&schedules("").0) > Some(1));
+}
+
+struct Scripted<F>(F);
+
+impl<F: FnMut(&Schedule) -> Trial> Runner for Scripted<F> {
+    async fn run(&mut self, schedule: &Schedule, _: &str) -> Ended<Trial> {
+        Ok(Trial {
+            took_ms: 1000,
+            ..self.0(schedule)
+        })
+    }
+
+    fn is_replaying(&self) -> bool {
+        false
+    }
+}
+
+async fn search(script: impl FnMut(&Schedule) -> Trial) -> Value {
+    let limits = &Limits {
+        time: Some(HumanDuration::from_secs(21)),
+        runs: None,
+        faults: 6,
+        seed: 1,
+        shrink_for: HumanDuration::from_secs(100),
+        trials: Some(4),
+        keep_going: false,
+    };
+    let mut search = Search {
+        limits,
+        backend: "sim",
+        is_exact: false,
+        runner: Scripted(script),
+        findings: Findings::default(),
+    };
+    let stopped = search.explore(&base("")).await.err();
+    json!(Summary::new(&search.findings, "".as_ref(), stopped))
+}
+
+#[tokio::test]
+async fn flaky_violation_is_shrunk_and_its_rate_is_measured() {
+    let mut fails = false;
+    let summary = search(|schedule| {
+        let is_exposed = schedule.kinds().is_superset(&["power_loss", "isolate"].into());
+        fails ^= is_exposed;
+        let failure = Failure {
+            check: "lost-acked".to_owned(),
+            detail: String::new(),
+            is_budget: false,
+        };
+        Trial {
+            failures: Vec::from_iter((is_exposed && fails).then_some(failure)),
+            ..Trial::default()
+        }
+    })
+    .await;
+    let found = ["steps_found", "steps", "reproduced", "trials", "control"].map(|key| &summary["violations"][0][key]);
+    assert_eq!(json!([summary["exit_code"], found]), json!([7, [6, 2, 2, 4, "passed"]]));
+}
+
+#[tokio::test]
+async fn search_passes_only_with_enough_verdicts_and_every_recovery() {
+    for (undecided, never_recovered, exit) in [(2, false, 0), (3, false, 5), (1, true, 5)] {
+        let summary = search(|schedule| match schedule.seed() {
+            seed if seed > 20 - undecided => Trial {
+                no_verdict: Some(String::new()),
+                never_recovered,
+                ..Trial::default()
+            },
+            seed => Trial {
+                recovery_ms: Some(100.0 - seed.abs_diff(7) as f64),
+                dir: seed.to_string().into(),
+                ..Trial::default()
+            },
+        })
+        .await;
+        let actual = json!([
+            summary["exit_code"],
+            summary["passed"],
+            summary["recovery"]["worst_file"]
+        ]);
+        assert_eq!(actual, json!([exit, 20 - undecided, "7/schedule.yaml"]));
+    }
+}
