@@ -33,3 +33,5 @@ load:
 steady_state: { for: 3s, timeout: 60s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 settle: { stable_for: 3s, timeout: 60s }
 drain_timeout: 30s
+# An election takes up to 9 s.
+fault_model: { longest: 12s }

@@ -71,3 +71,5 @@ load:
 steady_state: { for: 3s, timeout: 60s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 settle: { stable_for: 3s, timeout: 90s }
 drain_timeout: 30s
+# The leader's lock lasts 20 s.
+fault_model: { longest: 36s }

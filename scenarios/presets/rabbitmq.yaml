@@ -35,8 +35,8 @@ system:
     - sh
     - -c
     - |
-      # RabbitMQ relies on the file system to commit its renames and small settings files, which a volatile disk never
-      # does by itself. This syncs those, but no messages.
+      # RabbitMQ relies on the file system to commit its renames and small settings files, which a volatile disk does
+      # only after `writeback`. This syncs those, but no messages.
       while mountpoint -q "{disk}" && sleep 1 && kill -0 $$; do
         find "{disk}" \( -type d -o -name '.*' -o -name '*.dets' -o -name '*.config' -o -name '*.txt' -o -name '*feature_flags' \) -exec sync {{}} +
       done 2>/dev/null &
@@ -57,3 +57,4 @@ steady_state: { for: 3s, timeout: 60s, require: ["put.success >= 99%", "put.p99 
 settle: { stable_for: 3s, timeout: 90s }
 # After a freeze or partition, the broker can take 65 s to release the messages of a closed connection.
 drain_timeout: 90s
+fault_model: { longest: 16s }
