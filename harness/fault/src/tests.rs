@@ -26,6 +26,14 @@ fn validation_error(yaml: &str) -> String {
 }
 
 #[test]
+fn ring_needs_four_nodes() {
+    let (ring, mut topology) = (parse("partition: { ring: true }"), topology());
+    ring.check(&topology).unwrap();
+    topology.nodes.pop();
+    assert!(ring.check(&topology).unwrap_err().to_string().contains("needs 4 nodes"));
+}
+
+#[test]
 fn fault_kinds_have_unique_names_and_valid_examples() {
     let mut names = BTreeSet::new();
     for info in all() {
@@ -71,7 +79,6 @@ fn capabilities_depend_on_targets_and_planes() {
 fn invalid_faults_are_rejected_with_a_remedy() {
     for (yaml, expected) in [
         ("partition: {}", "exactly one of"),
-        ("partition: { ring: true }", "needs 4 nodes"),
         ("partition: { ring: true, bridge: leader }", "remove the other keys"),
         (
             "partition: { all_nodes: true, groups: [minority, all] }",
