@@ -80,7 +80,9 @@ def code_of(call):
 
 
 def test_features_follow_from_the_methods(driver):
-    assert driver.features == pb.DriverFeatures(consumes=True, reads=True, reports_status=True, sessions=True)
+    assert driver.features == pb.DriverFeatures(
+        consumes=True, reads=True, reports_status=True, sessions=True, registers=True
+    )
     with started("-c", subclass("routes = True", "async def put(self, op): op.node = self.nodes['n1']")) as router:
         assert router.features == pb.DriverFeatures(routes=True)
         assert router.perform("PUT") == OK
