@@ -44,7 +44,7 @@ async fn under_load(run: &mut Run) -> Result<(), Halt> {
     let steady = run.await_steady().await?;
 
     run.enter(Phase::Disturb);
-    StepRunner::new(run).run_all().await?;
+    StepRunner::new(run, &steady).run_all().await?;
 
     run.enter(Phase::Settle);
     run.settle(&steady).await
@@ -164,10 +164,8 @@ impl Run {
         }
     }
 
-    /// Keeps the workload running after the last heal until the analysis finds it recovered, or the settle timeout
-    /// expires. The analysis is asked only once the workload is steady, since it cannot see operations in flight. Lagging
-    /// replicas and disconnected sessions count as not steady, even if the connected clients succeed.
-    async fn settle(&mut self, before: &[steady::SystemProgress]) -> Result<(), Halt> {
+    /// Returns each way in which the workload, the nodes and the replicas are not yet as they were `before`.
+    pub(super) fn unsettled(&self, before: &[steady::SystemProgress]) -> Vec<String> {
         // Removed nodes do not serve again.
         let before = &mut before.to_vec();
         for ((_, progress), deployment) in before.iter_mut().zip(&self.deployments) {
@@ -176,6 +174,18 @@ impl Run {
                 .nodes_serving
                 .retain(|node| members.iter().any(|it| it.name == *node));
         }
+        steady::unsettled(
+            before,
+            &self.progress_by_system(),
+            &self.plan.steady_state.require,
+            self.replicas_caught_up(),
+        )
+    }
+
+    /// Keeps the workload running after the last heal until the analysis finds it recovered, or the settle timeout
+    /// expires. The analysis is asked only once the workload is steady, since it cannot see operations in flight. Lagging
+    /// replicas and disconnected sessions count as not steady, even if the connected clients succeed.
+    async fn settle(&mut self, before: &[steady::SystemProgress]) -> Result<(), Halt> {
         let settle = self.plan.settle;
         let hold = settle.stable_for.get();
         let deadline = self.clock.now().plus(settle.timeout.get());
@@ -184,12 +194,7 @@ impl Run {
         loop {
             self.tick().await?;
             let now = self.clock.now();
-            let mut unsettled = steady::unsettled(
-                before,
-                &self.progress_by_system(),
-                &self.plan.steady_state.require,
-                self.replicas_caught_up(),
-            );
+            let mut unsettled = self.unsettled(before);
             since = if unsettled.is_empty() {
                 since.or(Some(now))
             } else {

@@ -46,6 +46,8 @@ pub(super) struct StepRunner<'a> {
     triggered_at: Option<Nanos>,
     /// When an injection or a heal last ended.
     changed_at: Nanos,
+    /// The workload in its steady state.
+    baseline: &'a [steady::SystemProgress],
 }
 
 /// The result of an injection or heal task.
@@ -63,7 +65,7 @@ enum TaskResult {
 }
 
 impl<'a> StepRunner<'a> {
-    pub(super) fn new(run: &'a mut Run) -> Self {
+    pub(super) fn new(run: &'a mut Run, baseline: &'a [steady::SystemProgress]) -> Self {
         let began = run.clock.now();
         let pending = run.plan.steps.iter().cloned().collect();
         let terms = run.terms();
@@ -80,6 +82,7 @@ impl<'a> StepRunner<'a> {
             waiting_since: None,
             triggered_at: None,
             changed_at: began,
+            baseline,
         }
     }
 
@@ -324,12 +327,8 @@ impl<'a> StepRunner<'a> {
             WhenEvent::Recovered => {
                 self.is_healed()
                     && self.run.clock.now().since(self.changed_at) >= steady::WINDOW
-                    && self.happened(WhenEvent::Steady)
-                    && self
-                        .run
-                        .deployments
-                        .iter()
-                        .all(|it| it.replicas_caught_up() && it.is_ready_for_fault())
+                    && self.run.unsettled(self.baseline).is_empty()
+                    && self.run.deployments.iter().all(Deployment::is_ready_for_fault)
             }
             WhenEvent::LeaderElected => {
                 let now = self.run.terms();
