@@ -44,7 +44,7 @@ end
 return tonumber(place)";
 /// Sets the key to the second argument if it holds the first. Otherwise it returns nil.
 const COMPARE_AND_SET: &str =
-    "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('SET', KEYS[1], ARGV[2]) end";
+    "if redis.call('GETEX', KEYS[1]) == ARGV[1] then return redis.call('SET', KEYS[1], ARGV[2]) end";
 /// How long the primary's identity is cached.
 const PRIMARY_TTL: Duration = Duration::from_millis(500);
 /// Items per page of a read.
@@ -198,7 +198,8 @@ impl OpClient for Redis {
 
     async fn register(&self, request: &RegisterRequest, route: &Route) -> AttemptResult<RegisterReply> {
         let (command, values): (&[&str], _) = match request.call {
-            RegisterCall::Read => (&["GET"], Vec::new()),
+            // The cached primary may have become a replica, which would answer GET but refuses GETEX.
+            RegisterCall::Read => (&["GETEX"], Vec::new()),
             RegisterCall::Write(value) => (&["SET"], vec![value.to_string()]),
             RegisterCall::CompareAndSet(old, new) => {
                 (&["EVAL", COMPARE_AND_SET, "1"], vec![old.to_string(), new.to_string()])
