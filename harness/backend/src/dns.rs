@@ -85,6 +85,10 @@ impl NameServer {
 
     /// Counts and returns the wrong answer, if any, that a node or else a client gets for `name`.
     fn wrong_answer(&self, node: Option<&str>, name: &str) -> Option<DnsAnswer> {
+        // A node's lookup of itself would count as a hit without affecting any peer.
+        if node == Some(name) {
+            return None;
+        }
         let (mut faults, plane) = (lock(&self.faults), node.map_or(Plane::Client, |_| Plane::Peer));
         let (fault, hits) = faults
             .values_mut()

@@ -56,7 +56,8 @@ pub(super) fn lookups_get_each_wrong_answer_until_the_heal() {
 
 pub(super) fn dns_fault_without_lookups_is_inconclusive() {
     let steps = json!([{ "at": "0s", "dns": { "names": "all", "answer": "empty" }, "heal_after": "1s" }]);
-    Scenario::new(steps).expect(5, &["nothing looked the names up"]);
+    let own_name = "while sleep 0.1; do getent hosts {name} || true; done &";
+    after_script(2, own_name, steps).expect(5, &["nothing looked the names up"]);
 }
 
 pub(super) fn failed_assertion_outlives_a_restart() {
