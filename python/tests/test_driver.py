@@ -239,3 +239,5 @@ def test_register_reports_its_value_and_a_mismatch(driver):
     answer("SET", value=1)
     assert [answer("COMPARE_AND_SET", expected=1, value=new).mismatch for new in (2, 3)] == [False, True]
     assert answer("GET").value == 2
+    answer("SET", value=2**63)
+    assert answer("GET").value == 0, "the load never writes such a value"
