@@ -25,9 +25,11 @@ pub(super) fn syncfs_persists_only_its_own_file_system() {
 }
 
 pub(super) fn refused_damage_is_repaired_and_unread_damage_is_inconclusive() {
-    let script = "[ -e data ] || echo intact | tee data > other; grep -x intact data";
+    let script = "[ -e data ] || echo intact | tee data late > other; grep -x intact data
+        (sleep 5; grep -x intact late || kill $$) &";
     for (path, code, expected) in [
         ("data", 0, "n1 refused to run"),
+        ("late", 0, "n1 refused to run"),
         ("other", 5, "n1 never read a flipped bit"),
     ] {
         let damage = json!({ "target": "all", "damage": "bit_flip", "path": path });

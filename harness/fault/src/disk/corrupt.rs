@@ -7,8 +7,10 @@ use firedrill_core::history::HarnessKind;
 
 use crate::{engine::Engine, prelude::*};
 
-/// Many servers open their port before they read their files.
-const REFUSAL_GRACE: Duration = Duration::from_secs(2);
+/// Many servers open their port before they read their files, so the heal waits this many seconds for that.
+const READ_WAIT_SECS: u32 = 15;
+/// The time that a node has to exit once it has read its damage.
+const REFUSAL_GRACE: Duration = Duration::from_secs(3);
 
 /// Kills the targets and damages one random file on the disk of each. The heal restarts them. Refusing to run on the
 /// damage is correct: the original bytes are then put back, and the node is started again.
@@ -89,10 +91,21 @@ impl Injector for Corruption {
 
     async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
         let started = fault.nodes().start(fault.targets()).await;
+        let disks = fault.backend().fuse_disks()?;
+        let has_yet_to_read = |node: &NodeName| {
+            let disk = disks.disk_faults(node);
+            disk.is_ok_and(|it| it.unread_damage().contains_key(fault.id()))
+        };
+        for _ in 0..READ_WAIT_SECS {
+            if !fault.backend().running().iter().any(has_yet_to_read) {
+                break;
+            }
+            fault.clock().sleep(Duration::from_secs(1)).await;
+        }
         fault.clock().sleep(REFUSAL_GRACE).await;
         let (running, mut parts) = (fault.backend().running(), Vec::new());
         for (node, damaged) in self.damaged.iter().filter(|it| !running.contains(&it.0)) {
-            let (root, _) = fault.backend().fuse_disks()?.detach(node).await?;
+            let (root, _) = disks.detach(node).await?;
             let repair = damaged.repair(&root).map_or_else(
                 |error| format!("could not be repaired: {error}"),
                 |()| "was repaired".to_owned(),
