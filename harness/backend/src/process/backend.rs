@@ -232,6 +232,10 @@ impl Backend for ProcessBackend {
         }
         let node = &self.clocks.preload(node)?;
         self.claim(&node.name)?;
+        if let Ok(disk) = self.disks.faults(&node.name) {
+            // Pid files, configuration and recovery say nothing about where the node keeps new data.
+            disk.count_writes(None);
+        }
         let mut launched = self.launch(node).await.inspect_err(|_| {
             let mut nodes = self.nodes();
             // If a process was spawned despite the error, keep it so that teardown stops it.

@@ -51,8 +51,6 @@ impl Disks {
     pub(super) fn mount(&self, node: &NodeSpec, journal: &Journal) -> Result<(), BackendError> {
         let Some(spec) = &node.disk else { return Ok(()) };
         let faults = Arc::clone(lock(&self.faults).entry(node.name.clone()).or_default());
-        // Pid files, configuration and recovery say nothing about where the node keeps new data.
-        faults.count_writes(None);
         if lock(&self.mounted).contains_key(&node.name) {
             return Ok(());
         }
