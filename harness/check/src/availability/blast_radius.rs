@@ -153,6 +153,7 @@ fn affected<'a>(history: &'a History, system: &'a SystemView) -> Result<Affected
         match &fault.effects.scope {
             FaultScope::Nodes if fault.targets.iter().all(|it| holds_replicas(system, it)) => {
                 affected.shards.extend(led_shards(system, fault));
+                affected.shards.extend(without_majority(history, system, fault));
             }
             FaultScope::Clients(groups) => affected.clients.extend(groups.iter().cloned()),
             FaultScope::Nodes | FaultScope::System => return Err(fault),
@@ -168,14 +169,41 @@ fn holds_replicas(system: &SystemView, node: &str) -> bool {
     samples.any(|it| !it.groups().is_empty())
 }
 
-/// Returns the shards that the fault's targets may have led when it took effect.
-fn led_shards<'a>(system: &'a SystemView, fault: &'a FaultWindow) -> impl Iterator<Item = String> + 'a {
-    let hit = fault.effective.or(fault.requested).unwrap_or_default();
+fn hit_at(fault: &FaultWindow) -> Nanos {
+    fault.effective.or(fault.requested).unwrap_or_default()
+}
+
+fn reports_before<'a>(system: &'a SystemView, fault: &FaultWindow) -> impl Iterator<Item = &'a Observed> + use<'a> {
+    let hit = hit_at(fault);
     let before = system.observed[..system.observed.partition_point(|it| it.at <= hit)]
         .iter()
         .rev();
-    let recent = before.take_while(move |it| hit.since(it.at) <= LEADER_REPORT_MAX_AGE);
-    let samples = recent.filter(|it| fault.targets.contains(&it.node));
+    before.take_while(move |it| hit.since(it.at) <= LEADER_REPORT_MAX_AGE)
+}
+
+/// Returns the shards whose majority `fault` takes together with other active faults. Faults that start at the same time
+/// do not see each other when they list their shards.
+fn without_majority(history: &History, system: &SystemView, fault: &FaultWindow) -> Vec<String> {
+    let hit = hit_at(fault);
+    let active = history.faults_of(&system.name).filter(|it| {
+        matches!(it.effects.scope, FaultScope::Nodes)
+            && it.effective.is_some_and(|at| at <= hit)
+            && it.healed.is_none_or(|at| at > hit)
+    });
+    let down = BTreeSet::from_iter(active.flat_map(|it| &it.targets));
+    let mut holders: BTreeMap<&String, BTreeSet<&String>> = BTreeMap::new();
+    for report in reports_before(system, fault).filter(|_| down.len() > fault.targets.len()) {
+        for group in report.groups() {
+            holders.entry(&group.group).or_default().insert(&report.node);
+        }
+    }
+    holders.retain(|_, nodes| 2 * nodes.intersection(&down).count() >= nodes.len());
+    holders.into_keys().cloned().collect()
+}
+
+/// Returns the shards that the fault's targets may have led when it took effect.
+fn led_shards<'a>(system: &'a SystemView, fault: &'a FaultWindow) -> impl Iterator<Item = String> + 'a {
+    let samples = reports_before(system, fault).filter(|it| fault.targets.contains(&it.node));
     let groups = samples.flat_map(Observed::groups);
     groups.filter(|group| group.leader).map(|group| group.group.clone())
 }
