@@ -79,4 +79,5 @@ steady_state: { for: 3s, timeout: 60s, require: ["send.success >= 99%", "deliver
 settle: { stable_for: 3s, timeout: 60s }
 expect:
   slo: ["deliver.lost < 1"]
-fault_model: { longest: 16s }
+# Messages to online users never reach its disk.
+fault_model: { longest: 16s, exclude: [power_loss, disk_delay] }

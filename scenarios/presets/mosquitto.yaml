@@ -36,3 +36,5 @@ drain_timeout: 30s
 expect:
   # A scenario that kills the broker needs a larger budget.
   slo: ["deliver.lost < 1"]
+# It does not use its disk while it runs.
+fault_model: { exclude: [power_loss, disk_delay] }

@@ -50,8 +50,10 @@ system:
     - sh
     - -c
     - |
-      # etcd's data is outside the node's, so that an erased node returns as the same member of etcd.
-      etcd --name={name} --data-dir="{dir}/../etcd-{name}" --log-level=warn \
+      # etcd's data is outside the node's, so that an erased node returns as the same member of etcd. On a volatile disk it
+      # must share a power loss instead.
+      mountpoint -q "{disk}" && data="{disk}/etcd" || data="{dir}/../etcd-{name}"
+      etcd --name={name} --data-dir="$data" --log-level=warn \
         --listen-client-urls=http://0.0.0.0:2379 --advertise-client-urls=http://{name}:2379 \
         --listen-peer-urls=http://0.0.0.0:2380 --initial-advertise-peer-urls=http://{name}:2380 \
         --initial-cluster="$(echo "$NODES" | sed 's|[^,]*|&=http://&:2380|g')" &

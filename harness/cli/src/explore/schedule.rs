@@ -37,6 +37,8 @@ const KEYS: &[&str] = &[
 ];
 /// Minimum time to recover and to drain. The scenario's own timeouts were chosen for its own steps.
 const TIMEOUT_MIN: HumanDuration = HumanDuration::from_secs(60);
+/// A search does not report `detect` and `failover`, for which runs poll faster at some cost to the nodes.
+const STATUS_INTERVAL: HumanDuration = HumanDuration::from_millis(100);
 /// Durations are not halved below this, which is less than an election timeout.
 const SHORTEST_MS: u64 = 200;
 
@@ -120,6 +122,7 @@ impl Schedule {
         document["expect"].as_object_mut().map(|it| it.remove("exit"));
         document["settle"]["timeout"] = json!(scenario.settle.timeout.max(TIMEOUT_MIN));
         document["drain_timeout"] = json!(scenario.drain_timeout.max(TIMEOUT_MIN));
+        document["status_interval"] = json!(scenario.status_interval.unwrap_or(STATUS_INTERVAL));
         let system = json!(scenario.system);
         Self {
             document,
