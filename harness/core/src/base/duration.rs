@@ -26,6 +26,14 @@ impl HumanDuration {
         Self(Duration::from_secs(secs))
     }
 
+    /// For `deserialize_with`: also accepts more than a day, for a time that no run waits for.
+    ///
+    /// # Errors
+    /// Fails if the value is not a duration in whole milliseconds.
+    pub fn deserialize_long<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        super::deserialize_text(deserializer, "a duration such as 2s, 5h or 30d").map(|Long(it)| it)
+    }
+
     /// Returns the wrapped duration.
     #[must_use]
     pub const fn get(self) -> Duration {
@@ -49,25 +57,36 @@ impl FromStr for HumanDuration {
     type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        match text.parse()? {
+            Long(it) if it.0 <= DURATION_MAX => Ok(it),
+            _ => Err(InvalidValue::new(
+                text,
+                "is longer than a day: compress the scenario to minutes",
+            )),
+        }
+    }
+}
+
+/// A duration without the upper limit.
+struct Long(HumanDuration);
+
+impl FromStr for Long {
+    type Err = InvalidValue;
+
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let duration = humantime::parse_duration(text.trim()).map_err(|_| {
             InvalidValue::new(
                 text,
                 "is not a duration: write a number and its unit, such as 500ms, 2s or 1m",
             )
         })?;
-        if duration > DURATION_MAX {
-            return Err(InvalidValue::new(
-                text,
-                "is longer than a day: compress the scenario to minutes",
-            ));
-        }
         if !duration.subsec_nanos().is_multiple_of(1_000_000) {
             return Err(InvalidValue::new(
                 text,
                 "is finer than a millisecond: write whole milliseconds",
             ));
         }
-        Ok(Self(duration))
+        Ok(Self(HumanDuration(duration)))
     }
 }
 

@@ -34,6 +34,7 @@ pub struct Incident {
 #[serde(deny_unknown_fields)]
 pub struct Milestone {
     /// Real time since the start of the outage, which corresponds to the first step.
+    #[serde(deserialize_with = "HumanDuration::deserialize_long")]
     pub after: HumanDuration,
     /// Description of the event.
     pub what: String,
