@@ -71,6 +71,7 @@ impl Operation for Messages {
             epoch: 0,
             timeout_ms: 0,
             group: 0,
+            ttl_ms: 0,
         };
         sender.client.call(request).await.outcome.is_ok()
     }

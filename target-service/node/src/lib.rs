@@ -24,6 +24,7 @@ mod admission;
 mod config;
 mod config_error;
 mod error;
+mod features;
 mod injected_bugs;
 mod observer;
 mod protocol;

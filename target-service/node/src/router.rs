@@ -260,6 +260,8 @@ impl Router {
             | Reason::NoSuchConversation
             | Reason::NotMember
             | Reason::GroupFull
+            | Reason::NoSuchFile
+            | Reason::DiskFull
             | Reason::WrongCode
             | Reason::Resync => self.record_success(target),
             // Any node can return these, so they carry no routing information.

@@ -16,6 +16,7 @@ use crate::{
     },
     config::{NodeConfig, STOP_TIMEOUT},
     error::NodeError,
+    features::clocks::PeerClocks,
     injected_bugs::NodeBugs,
     observer::Observer,
     replication::{
@@ -197,6 +198,7 @@ impl Node {
             bugs: NodeBugs::new(&replicas),
             replicas,
             peers: Peers::new(config.clone(), clock.clone(), deps.transport),
+            clocks: PeerClocks::new(config.clone(), clock.clone()),
             snapshots: SnapshotTransfers::new(config.clone(), clock.clone()),
             backups: Backups::new(config.clone(), clock.clone(), deps.backups),
             instruments: Instruments::default(),
@@ -299,6 +301,7 @@ impl Node {
             shard.trim(now, |command| self.proposer.command(command));
         }
         if !stopping {
+            self.drive_features(now)?;
             self.drive_moves(self.ticks, now);
             self.drive_slots(now)?;
             self.drive_cluster()?;

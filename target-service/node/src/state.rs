@@ -11,6 +11,7 @@ use chat_state::env::Clock;
 use crate::{
     admin::backup_state::Backups,
     config::NodeConfig,
+    features::clocks::PeerClocks,
     injected_bugs::NodeBugs,
     replication::{peer_state::Peers, replicas::Replicas},
     serving::{ingress_state::Ingress, proposer::Proposer, shard_map::ShardMap},
@@ -30,6 +31,7 @@ pub(crate) struct Node {
     pub(crate) proposer: Proposer,
     pub(crate) replicas: Replicas,
     pub(crate) peers: Peers,
+    pub(crate) clocks: PeerClocks,
     pub(crate) snapshots: SnapshotTransfers,
     pub(crate) backups: Backups,
     pub(crate) instruments: Instruments,

@@ -128,6 +128,14 @@ injected_bugs! {
     Diverge = "diverge",
     /// Keeps a cluster serving after another cluster has replaced it.
     ServeAfterMove = "serve-after-move",
+    /// Expires messages and stories by the leader's own clock, even if the other replicas disagree with it.
+    ExpireByOwnClock = "expire-by-own-clock",
+    /// Shows no pinned chats or stories on release 1.
+    RollbackHidesProfile = "rollback-hides-profile",
+    /// Keeps the one-time keys of a restored backup, although some were issued after it was taken.
+    ReissueKeys = "reissue-keys",
+    /// Acknowledges the chunks of a file without replicating them.
+    UnreplicatedFiles = "unreplicated-files",
 }
 
 impl InjectedBug {

@@ -14,12 +14,14 @@
 //! | account | a phone number has two accounts, or an accepted sign-up is lost |
 //! | false-all-clear | the status page reports all clear, or does not answer, while the service is unhealthy |
 //!
+//! `features` has the checks on expiry, files, encryption and pinned chats.
 //! `lost_membership_change` and `preexisting_account` add assertions to `lost-acked` and `assumptions`.
 
 mod account;
 mod cross_user_leak;
 mod early_receipt;
 mod false_all_clear;
+pub(crate) mod features;
 mod ghost_online;
 mod history_leak;
 mod lost_membership_change;

@@ -2,6 +2,7 @@
 
 mod chat_fixture;
 mod contacts;
+mod features;
 mod groups;
 mod status_page;
 mod user_state;
@@ -242,6 +243,7 @@ fn concurrent_sign_up_is_not_a_preexisting_account() {
 fn every_registered_check_has_a_negative_test() {
     let mut covered: BTreeSet<&str> = VIOLATIONS.iter().chain(INCONCLUSIVE).map(|(name, _)| *name).collect();
     covered.extend(groups::VIOLATIONS.iter().map(|(name, _)| *name));
+    covered.extend(features::COVERED.map(|it| it.0));
     covered.extend(contacts::COVERED);
     covered.extend(status_page::COVERED);
     covered.extend(user_state::VIOLATIONS.iter().map(|(name, _)| *name));

@@ -1,5 +1,6 @@
 //! The events and operation details that the chat service adds to a history. See docs/history-format.md.
 
+mod features;
 mod gateway;
 mod membership;
 mod social;
@@ -9,6 +10,7 @@ mod subject;
 mod tests;
 mod user_state;
 
+pub use features::{FeatureEvent, Observation, Place};
 use firedrill_core::history::{HistoryExtension, SystemView, register_history_extension};
 pub use gateway::{DiscoverySample, GatewaySample, GatewayStats};
 pub use membership::{Membership, MembershipSpan, Memberships, memberships};

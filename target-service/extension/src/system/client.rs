@@ -107,6 +107,10 @@ impl ServiceClient {
 
 #[async_trait]
 impl ChatClient for ServiceClient {
+    async fn request(&self, caller: Caller, request: Request, timeout: Duration) -> AttemptResult<Bytes> {
+        self.transport.call(lane_of(caller), request, timeout).await
+    }
+
     fn shards(&self) -> Vec<String> {
         (0..self.shard_map.shards()).map(group_of).collect()
     }
@@ -184,6 +188,7 @@ impl ChatClient for ServiceClient {
 
     async fn send(&self, message: &OutgoingMessage, timeout: Duration) -> AttemptResult<CommittedMessage> {
         let request = SendRequest {
+            ttl_ms: 0,
             sender: message.sender.user,
             device: message.sender.device,
             session: message.sender.session,

@@ -146,6 +146,8 @@ pub struct Messaging {
     name: String,
     spec: MessagingSpec,
     seed: u64,
+    /// The directory of the nodes' files, once they are laid out.
+    dir: PathBuf,
     /// The program that runs the nodes. Defaults to this binary.
     program: Option<PathBuf>,
     topology: Topology,
@@ -182,6 +184,7 @@ impl Messaging {
             topology: layout::topology(spec),
             spec: spec.clone(),
             seed,
+            dir: PathBuf::new(),
             program: None,
             lifecycle: Lifecycle::default(),
             attaches: false,
@@ -336,6 +339,7 @@ impl System for Messaging {
         if self.attaches {
             self.attachment = attach::survey(&direct, &mut self.topology, &self.shard_map).await?;
         }
+        self.dir.clone_from(dir);
         self.direct = Some(direct);
         if let Some(edge) = &layout_state.edge {
             let discovery = DiscoveryServiceClient::new(&edge.directory.to_string(), discovery::REQUEST_TIMEOUT);
@@ -394,6 +398,7 @@ impl System for Messaging {
             stale_reader,
             login_per_s: self.spec.settings.login_limit.map(|rate| rate.per_s()),
             phone_suffix: self.attachment.phone_suffix.clone(),
+            dir: self.dir.clone(),
             recorder: context.recorder,
             clock: context.clock,
             streams: context.streams,

@@ -86,6 +86,51 @@ pub const PRESENCE: Class = Class::new(&ClassInfo {
 });
 register_class!(PRESENCE);
 
+/// Sending or reading a self-destructing message.
+pub const SELF_DESTRUCT: Class = Class::new(&ClassInfo {
+    rank: 111,
+    name: "self_destruct",
+    description: "sending or reading a self-destructing message",
+    ..ClassInfo::DEFAULT
+});
+register_class!(SELF_DESTRUCT);
+
+/// Posting or viewing a story.
+pub const STORY: Class = Class::new(&ClassInfo {
+    rank: 112,
+    name: "story",
+    description: "posting or viewing a story",
+    ..ClassInfo::DEFAULT
+});
+register_class!(STORY);
+
+/// Changing the pinned chats from two devices at once.
+pub const PIN: Class = Class::new(&ClassInfo {
+    rank: 113,
+    name: "pin",
+    description: "changing the pinned chats from two devices at once",
+    ..ClassInfo::DEFAULT
+});
+register_class!(PIN);
+
+/// Sending and decrypting an end-to-end encrypted message.
+pub const ENCRYPTED: Class = Class::new(&ClassInfo {
+    rank: 114,
+    name: "encrypted",
+    description: "sending and decrypting an end-to-end encrypted message",
+    ..ClassInfo::DEFAULT
+});
+register_class!(ENCRYPTED);
+
+/// Uploading or downloading one chunk of a file.
+pub const FILE: Class = Class::new(&ClassInfo {
+    rank: 115,
+    name: "file",
+    description: "uploading or downloading one chunk of a file",
+    ..ClassInfo::DEFAULT
+});
+register_class!(FILE);
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -95,7 +140,8 @@ mod tests {
         let names: Vec<&str> = Class::all().iter().map(|class| class.name()).collect();
         assert_eq!(
             names.join(" "),
-            "sign_up log_in send deliver sync read group contacts open receipt presence put register request write"
+            "sign_up log_in send deliver sync read group contacts open receipt presence self_destruct story pin encrypted file \
+             put register request write"
         );
     }
 }

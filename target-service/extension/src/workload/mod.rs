@@ -10,6 +10,7 @@
 //! - `sender`: the scheduled operations, and direct messages.
 //! - `generator`: the trait for the other load classes, implemented in `groups`, `sign_up`, `contacts`, `open_app`,
 //!   `receipts` and `presence`.
+//! - `features`: the loads of expiring messages, stories, pinned chats, encryption and files.
 //! - `spillover`, `spillover_routes`: users arriving from, or leaving for, another system.
 //! - `user_pool`: picks users for loads that create none of their own.
 //! - `reader`: reads conversations during the load.
@@ -22,6 +23,7 @@ pub mod class;
 pub mod client;
 mod contacts;
 pub mod device;
+mod features;
 mod finish;
 mod generator;
 mod groups;
@@ -44,6 +46,7 @@ mod user_pool;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
@@ -76,6 +79,11 @@ pub const LOADS: &[Class] = &[
     class::OPEN,
     class::RECEIPT,
     class::PRESENCE,
+    class::SELF_DESTRUCT,
+    class::STORY,
+    class::PIN,
+    class::ENCRYPTED,
+    class::FILE,
 ];
 
 /// Users who share a network path to the service.
@@ -97,8 +105,7 @@ pub struct ChatConfig {
     pub system: String,
     /// The system's index within the run. It keeps the IDs of different systems distinct.
     pub number: u16,
-    /// Loads of class `send`, `group`, `sign_up`, `contacts`, `open`, `receipt` or `presence`. The last three require a
-    /// `send` or `group` load.
+    /// Loads of the classes in [`LOADS`]. `open`, `receipt` and `presence` require a `send` or `group` load.
     pub loads: Vec<LoadSpec>,
     /// The client groups, to which users are assigned round-robin; at least one.
     pub groups: Vec<ClientGroup>,
@@ -110,6 +117,8 @@ pub struct ChatConfig {
     pub login_per_s: Option<f64>,
     /// Up to seven digits that end every phone number, so that a service with earlier accounts can be used.
     pub phone_suffix: String,
+    /// The directory of the nodes' files, within the run's.
+    pub dir: PathBuf,
     /// Records every operation.
     pub recorder: Recorder,
     /// The run's clock.
@@ -122,6 +131,7 @@ pub struct ChatConfig {
 pub struct ChatService {
     plan: Arc<ChatPlan>,
     chat: Option<Arc<ChatState>>,
+    features: Vec<Arc<features::FeatureLoad>>,
     /// The routes by which users arrive and leave.
     spillovers: SpilloverRoutes,
 }
@@ -137,6 +147,7 @@ struct ChatPlan {
     stale_reader: Option<Arc<dyn ChatClient>>,
     login_per_s: Option<f64>,
     phone_suffix: String,
+    dir: PathBuf,
 }
 
 /// State shared by all tasks once the users have signed up.
@@ -211,10 +222,12 @@ impl ChatService {
             stale_reader: config.stale_reader,
             login_per_s: config.login_per_s,
             phone_suffix: config.phone_suffix,
+            dir: config.dir,
         };
         Ok(Self {
             plan: Arc::new(plan),
             chat: None,
+            features: Vec::new(),
             spillovers: SpilloverRoutes::default(),
         })
     }
@@ -229,7 +242,8 @@ fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
     let reuses_users = user_pool::reuses_users(load.class);
     let problem = if !LOADS.contains(&load.class) {
         format!(
-            "a messaging service takes loads of `send`, `group`, `sign_up`, `contacts`, `open`, `receipt` and `presence`, not of `{}`",
+            "a messaging service takes loads of {}, not of `{}`",
+            Vec::from_iter(LOADS.iter().map(|it| it.name())).join(", "),
             load.class.name()
         )
     } else if reuses_users && load.users > 0 {
@@ -238,7 +252,11 @@ fn check(load: &LoadSpec) -> Result<(), WorkloadError> {
             load.class.name(),
             load.users
         )
-    } else if !reuses_users && load.users < 2 && load.class != class::SIGN_UP {
+    } else if !reuses_users
+        && load.users < 2
+        && load.class != class::SIGN_UP
+        && !features::CLASSES.contains(&load.class)
+    {
         format!(
             "a load of `{}` needs at least 2 users, not {}",
             load.class.name(),
@@ -280,12 +298,16 @@ impl Service for ChatService {
 
     async fn prepare(&mut self, executors: &Executors) -> Result<(), WorkloadError> {
         let chat = Arc::clone(self.chat()?);
+        self.features = executors.load.run(features::prepare(Arc::clone(&chat))).await??;
         executors.load.run(async move { groups::prepare(&chat).await }).await?
     }
 
     fn start(&mut self, executors: &Executors) -> Result<Vec<Source>, WorkloadError> {
         spillover::start_accepting(self.chat()?, &self.spillovers, &executors.load);
-        sender::sources(self.chat()?).ok_or_else(|| WorkloadError::Invalid("a load has invalid settings".to_owned()))
+        let mut sources = sender::sources(self.chat()?)
+            .ok_or_else(|| WorkloadError::Invalid("a load has invalid settings".to_owned()))?;
+        sources.extend(self.features.iter().flat_map(features::FeatureLoad::sources));
+        Ok(sources)
     }
 
     async fn stop_sending(&mut self) {
@@ -307,6 +329,8 @@ impl Service for ChatService {
         let Ok(chat) = self.chat().map(Arc::clone) else {
             return ReadBackSummary::default();
         };
+        // A load that does not record its end makes its checks inconclusive.
+        let _ = executors.load.run(features::read_back(self.features.clone())).await;
         // If the task ended early, report no log as complete.
         executors.load.run(finish::read_back(chat)).await.unwrap_or_default()
     }

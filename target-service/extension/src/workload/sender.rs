@@ -12,6 +12,7 @@ use super::{
     ChatState, class,
     client::OutgoingMessage,
     contacts::ContactsGenerator,
+    features,
     generator::{Generator, Op, policy},
     groups::GroupGenerator,
     listener::retry_if_session_ended,
@@ -114,6 +115,7 @@ pub(super) fn sources(chat: &Arc<ChatState>) -> Option<Vec<Source>> {
             class::OPEN => Box::new(OpenGenerator::new(chat, number)),
             class::RECEIPT => Box::new(ReceiptGenerator::new(chat, number)),
             class::PRESENCE => Box::new(PresenceGenerator::new(chat, number)),
+            class if features::CLASSES.contains(&class) => continue,
             _ => sender(number, chat.pairs[number].clone(), false),
         };
         sources.push(Source::load(load, generate(generator)));

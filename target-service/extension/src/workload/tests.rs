@@ -312,6 +312,7 @@ fn setup_system(
         stale_reader: behaviour.stale_reader.then(|| client(false)),
         login_per_s: behaviour.log_ins_per_s.map(f64::from),
         phone_suffix: String::new(),
+        dir: std::path::PathBuf::new(),
         recorder: recorder.clone(),
         clock,
         streams: RngStreams::new(7),

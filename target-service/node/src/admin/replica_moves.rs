@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use chat_state::consensus::Change;
 use chat_state::{
     injected_bug::InjectedBug,
     placement::{self, Step},
@@ -193,6 +194,7 @@ impl Node {
             let who = (self.config.node, shard.replica.term());
             match placement::next_step(placed, operation, shard.replica.members(), who) {
                 Step::Nothing => {}
+                Step::Change(Change::EnterJoint(to, _)) if !shard.files.are_copied_to(to, shard.replica.members()) => {}
                 Step::Change(change) => {
                     let proposed = shard.replica.propose_change(change, self.shard_map.map.version);
                     tracing::info!(shard = id, ?change, proposed, "changing membership");
@@ -234,6 +236,12 @@ impl Node {
     }
 
     pub(crate) fn start_operation(&mut self, request: StartOperationRequest, to: ReplyTo) {
+        if matches!(request.operation, Some(Operation::MoveCluster(_)))
+            && self.replicas.shards.values().any(|it| !it.files.is_empty())
+        {
+            let message = "a cluster move would leave the users' files behind: move the replicas instead";
+            return self.ingress.refuse(to, Refusal::new(Reason::Invalid, message));
+        }
         if let Some(Operation::MoveReplica(requested)) = &request.operation
             && !self.config.peers.contains_key(&requested.to)
         {
@@ -314,7 +322,9 @@ impl Replicas {
                 last: shard.replica.last_index(),
                 bytes: shard.replica.watched_bytes(),
                 round: rounds.map_or(0, |it| it.round),
-                caught_up: digest_ready && rounds.is_some_and(|it| it.done),
+                caught_up: digest_ready
+                    && shard.files.are_copied_to(operation.to, shard.replica.members())
+                    && rounds.is_some_and(|it| it.done),
                 compared: index,
                 digest,
                 failed: rounds.and_then(|it| it.failed.clone()).unwrap_or_default(),

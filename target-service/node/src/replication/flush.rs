@@ -13,6 +13,7 @@ use firedrill_proto::chat::v1::LogEntry;
 
 use crate::{
     error::NodeError,
+    features::calls::ReadContext,
     replication::{peer_state::Peers, replicas::Replicas},
     serving::{routes::PLACEMENT, shard_map::ShardMap},
     startup::recover,
@@ -246,7 +247,26 @@ impl Node {
         }
         shard.replica.applied(shard.machine.applied().0);
         self.proposer.stamper.observe(shard.machine.counts().time_ms, now);
-        shard.serve_reads(now).map_err(chat)?;
+        shard
+            .files
+            .sync_with(&shard.machine, &*self.replicas.disk)
+            .map_err(chat)?;
+        let agreed_ms = shard
+            .machine
+            .has_expiries()
+            .then(|| self.clocks.agreed_ms(&shard.replica.voters()))
+            .flatten();
+        let mut context = ReadContext {
+            config: &self.config,
+            disk: &*self.replicas.disk,
+            net: &mut self.peers.net,
+            agreed_ms,
+        };
+        shard
+            .serve_reads(now, agreed_ms, |shard, caller, read, to| {
+                context.serve(shard, caller, read, to)
+            })
+            .map_err(chat)?;
         if shard.replica.wants_snapshot() {
             shard.start_snapshot(&*self.replicas.disk, now)?;
         }

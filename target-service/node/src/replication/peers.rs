@@ -98,6 +98,15 @@ impl Node {
                     .replicas
                     .on_outbox_ack(from, message.shard, ack, &self.shard_map, &mut self.peers);
             }
+            Some(Message::Clock(sample)) => self.clocks.on_sample(from, sample, &mut self.peers.net),
+            Some(Message::File(sync)) => {
+                if let Some(shard) = self.replicas.shards.get_mut(&message.shard) {
+                    shard
+                        .files
+                        .on_sync(from, &sync, &*self.replicas.disk, &mut self.peers.net);
+                    shard.answer_file_writes(&mut self.proposer);
+                }
+            }
             Some(Message::Hello(hello)) => self.peers.on_hello(from, &hello),
             Some(Message::SnapshotChunk(chunk)) if self.config.versions.protocol >= 2 => {
                 return self.on_snapshot_chunk(from, message.shard, chunk);

@@ -10,9 +10,9 @@ use chat_state::{
     consensus::{Read, Replica},
 };
 use firedrill_proto::chat::v1::{
-    AcceptOutboxCommand, AcknowledgeCommand, AuditRequest, Command, ContactsRequest, ContactsResponse, HistoryRequest,
-    OpenRequest, OpenResponse, OutboxAck, OutboxBatch, PresenceRequest, PresenceResponse, ShardStatus,
-    SubscribeRequest, TraceTag, TrimOutboxCommand, TrimOutboxesCommand, command, peer_message::Message,
+    AcceptOutboxCommand, AcknowledgeCommand, AuditRequest, Caller, Command, ContactsRequest, ContactsResponse,
+    HistoryRequest, OpenRequest, OpenResponse, OutboxAck, OutboxBatch, PresenceRequest, PresenceResponse, ShardStatus,
+    StoredMessage, SubscribeRequest, TraceTag, TrimOutboxCommand, TrimOutboxesCommand, command, peer_message::Message,
 };
 use prost::Message as _;
 use rand_chacha::ChaCha8Rng;
@@ -20,6 +20,7 @@ use rand_chacha::ChaCha8Rng;
 use crate::{
     admin::{comparison_state::Comparison, handoff_pacer::HandoffPacer},
     config::{NodeConfig, RESEND_AFTER},
+    features::{FeatureRead, files::FileStore},
     replication::{
         catch_up::CatchUp,
         digest_queue::Digests,
@@ -81,6 +82,7 @@ pub(crate) enum PendingRead {
     Open(OpenRequest, ReplyTo, Duration),
     Contacts(ContactsRequest, ReplyTo),
     Audit(AuditRequest, ReplyTo),
+    Feature((Caller, FeatureRead), ReplyTo),
     Heartbeat(DeviceKey, u64),
 }
 
@@ -92,6 +94,7 @@ impl PendingRead {
             | Self::Open(_, to, _)
             | Self::Contacts(_, to)
             | Self::Audit(_, to)
+            | Self::Feature(_, to)
             | Self::Presence(_, to) => to.is_closed(),
             Self::Heartbeat(..) => false,
         }
@@ -104,6 +107,7 @@ impl PendingRead {
             | Self::Open(_, to, _)
             | Self::Contacts(_, to)
             | Self::Audit(_, to)
+            | Self::Feature(_, to)
             | Self::Presence(_, to) => to.refuse(refusal),
             Self::Heartbeat(..) => {}
         }
@@ -127,6 +131,7 @@ pub(crate) struct Shard {
     reads_confirmed: VecDeque<(u64, Vec<PendingRead>)>,
     next_read: u64,
     pub(crate) streams: Streams,
+    pub(crate) files: FileStore,
     pub(crate) outbox: Outbox,
     intake: BTreeMap<u32, Intake>,
     pub(crate) failover: Failover,
@@ -186,6 +191,7 @@ impl Shard {
             reads_requested: BTreeMap::new(),
             reads_confirmed: VecDeque::new(),
             next_read: 0,
+            files: FileStore::new(id, config),
             streams,
             outbox: Outbox::new(
                 id,
@@ -296,7 +302,19 @@ impl Shard {
     }
 
     /// Serves confirmed reads whose index is applied.
-    pub(crate) fn serve_reads(&mut self, now: Duration) -> Result<(), ChatError> {
+    /// `agreed_ms` is the time by which messages expire. Reads that need more than the state go to `serve_feature`.
+    pub(crate) fn serve_reads(
+        &mut self,
+        now: Duration,
+        agreed_ms: Option<u64>,
+        mut serve_feature: impl FnMut(&mut Self, Caller, FeatureRead, ReplyTo) -> Result<(), ChatError>,
+    ) -> Result<(), ChatError> {
+        let first_expiry = |page: &[StoredMessage]| {
+            page.iter()
+                .filter(|it| it.expires_ms > 0 && !it.body.is_empty())
+                .map(|it| it.expires_ms)
+                .min()
+        };
         let applied = self.machine.applied().0;
         while let Some((index, _)) = self.reads_confirmed.front()
             && *index <= applied
@@ -312,7 +330,10 @@ impl Shard {
                         let (after, limit) = (request.after, request.limit as usize);
                         let limit = if limit == 0 { validate::QUERY_ITEMS_MAX } else { limit };
                         let page = self.machine.history_of(&HistoryRequest { after, ..request }, limit)?;
-                        to.send(self.to_answer(page));
+                        to.send(
+                            self.to_answer(page)
+                                .and_then(|it| self.unless_due(first_expiry(&it.messages), agreed_ms, it)),
+                        );
                     }
                     PendingRead::Subscribe(request, to) => {
                         to.respond(self.subscribe(&request, now)?.map(Response::Stream))
@@ -336,7 +357,16 @@ impl Shard {
                             Ok(()) => Ok(self.machine.audit(request.conversation, request.after, limit)?),
                             Err(refused) => Err(refused),
                         };
-                        to.send(self.to_answer(page));
+                        to.send(
+                            self.to_answer(page)
+                                .and_then(|it| self.unless_due(first_expiry(&it.messages), agreed_ms, it)),
+                        );
+                    }
+                    PendingRead::Feature((it, read), to) => {
+                        match self.to_answer(self.machine.authorize_query(it.user, it.device, it.session)?) {
+                            Ok(()) => serve_feature(self, it, read, to)?,
+                            Err(refusal) => to.refuse(refusal),
+                        }
                     }
                     PendingRead::Presence(request, to) => to.send(self.presence(&request, now)?),
                     PendingRead::Heartbeat(device, session) => {
@@ -717,6 +747,8 @@ impl Shard {
             }
         }
         self.streams.end_all(&not_leader);
+        self.files
+            .refuse_writes(&self.refusal(Reason::Maybe, "leadership was lost"));
         self.outbox.stop();
         self.intake.clear();
         self.predicted.clear();

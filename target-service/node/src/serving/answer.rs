@@ -31,6 +31,10 @@ pub enum Reason {
     Resync,
     /// The conversation does not exist.
     NoSuchConversation,
+    /// The file does not exist.
+    NoSuchFile,
+    /// Too few replicas can store the file, so it is being deleted.
+    DiskFull,
     /// The caller is not a member of the conversation, or lacks permission for this action.
     NotMember,
     /// The group would exceed its size limit.
@@ -49,7 +53,7 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 21] = [
         Self::NotLeader,
         Self::StaleRoute,
         Self::Overloaded,
@@ -62,6 +66,8 @@ impl Reason {
         Self::WrongCode,
         Self::Resync,
         Self::NoSuchConversation,
+        Self::NoSuchFile,
+        Self::DiskFull,
         Self::NotMember,
         Self::GroupFull,
         Self::UnsupportedVersion,
@@ -87,6 +93,8 @@ impl Reason {
             Self::WrongCode => "WRONG_CODE",
             Self::Resync => "RESYNC",
             Self::NoSuchConversation => "NO_SUCH_CONVERSATION",
+            Self::NoSuchFile => "NO_SUCH_FILE",
+            Self::DiskFull => "DISK_FULL",
             Self::NotMember => "NOT_MEMBER",
             Self::GroupFull => "GROUP_FULL",
             Self::UnsupportedVersion => "UNSUPPORTED_VERSION",

@@ -5,13 +5,15 @@ use std::time::Duration;
 use chat_state::chat::{Refused, validate};
 use firedrill_proto::chat::v1::{
     AcknowledgeCommand, AcknowledgeResponse, Caller, FenceCommand, FenceRequest, GroupCommand, ImportContactsCommand,
-    OpenSessionCommand, ReceiptCommand, SendCommand, SendRequest, SignUpCommand, command::Command,
+    OpenSessionCommand, PostStoryCommand, ReceiptCommand, SendCommand, SendRequest, SignUpCommand, Story,
+    command::Command,
 };
 
 use crate::{
     InjectedBug,
     admin::restore::is_restored_epoch,
     config::STREAMS_MAX,
+    features::FeatureRead,
     protocol::Build,
     replication::{
         replicas::Replicas,
@@ -31,6 +33,8 @@ use crate::{
 
 /// Linearizable reads awaiting confirmation, per shard.
 const READS_MAX: usize = 4096;
+/// The lower limit for those that hold a chunk of a file.
+const CHUNKS_MAX: usize = 256;
 
 /// The target shard, route epoch and deadline of a call.
 #[derive(Clone, Copy, Debug, Default)]
@@ -77,6 +81,13 @@ impl Node {
             Request::OpenSession(it) => validate::open_session(it.user, it.device, shard, shards),
             Request::Acknowledge(_) | Request::Subscribe(_) | Request::UpdateReceipt(_) => own_device(),
             Request::ImportContacts(it) => own_device().and_then(|()| validate::import(&it.phones).map(drop)),
+            Request::Send(it) if it.ttl_ms != 0 && !validate::TTL_MS.contains(&it.ttl_ms) => {
+                let message = format!(
+                    "a lifetime of {} ms is out of range: use one second to 31 days",
+                    it.ttl_ms
+                );
+                return Err(Refusal::new(Reason::Invalid, message));
+            }
             Request::Fence(it) => validate::fence(it.sessions.len()),
             Request::Send(_) if protocol >= 2 && self.config.versions.build == Build::SecondBad => {
                 let message = "sending is broken in this build of protocol version 2";
@@ -154,6 +165,26 @@ impl Node {
                 Command::ChangeGroup(command)
             }
             Request::Fence(FenceRequest { sessions, .. }) => Command::Fence(FenceCommand { sessions }),
+            Request::SetPins(request) => Command::SetPins(request),
+            Request::PublishKeys(request) => Command::PublishKeys(request),
+            Request::ClaimKey(request) => Command::ClaimKey(request),
+            Request::CreateFile(request) => Command::CreateFile(request),
+            Request::DeleteFile(request) => Command::DeleteFile(request),
+            Request::PostStory(request) => match self.expiry_after(validate::STORY_MS, target) {
+                Ok(expires_ms) => Command::PostStory(PostStoryCommand {
+                    caller: request.caller,
+                    story: Some(Story {
+                        id: request.id,
+                        body: request.body,
+                        expires_ms,
+                    }),
+                }),
+                Err(refusal) => return self.ingress.refuse(to, refusal),
+            },
+            Request::Pins(_) => return self.read_feature(target, caller, FeatureRead::Pins, to),
+            Request::Stories(it) => return self.read_feature(target, caller, FeatureRead::Stories(it.user), to),
+            Request::WriteFile(it) => return self.read_feature(target, caller, FeatureRead::WriteFile(it), to),
+            Request::ReadFile(it) => return self.read_feature(target, caller, FeatureRead::ReadFile(it), to),
             Request::Send(request) => return self.send(request, target, caller, to),
             Request::RequestCode(request) => return self.request_code(request.phone, target, to),
             Request::Open(request) => return self.open_app(request, target, to),
@@ -190,12 +221,24 @@ impl Node {
         self.propose(target, command, Waiter::Client(name, to));
     }
 
+    fn read_feature(&mut self, target: CallTarget, caller: Caller, read: FeatureRead, to: ReplyTo) {
+        let waiting = self.replicas.shards.get(&target.shard).map_or(0, Shard::reads);
+        if waiting >= CHUNKS_MAX && matches!(read, FeatureRead::WriteFile(_) | FeatureRead::ReadFile(_)) {
+            let message = format!("{waiting} reads are already pending on shard {}", target.shard);
+            return self.ingress.refuse(
+                to,
+                Refusal::new(Reason::Overloaded, message).with_retry_after(RETRY_BUSY),
+            );
+        }
+        self.read(target, caller, PendingRead::Feature((caller, read), to));
+    }
+
     /// Queues a linearizable read.
     fn read(&mut self, target: CallTarget, caller: Caller, read: PendingRead) {
         let admitted = self.admit(target, false).and_then(|()| match read {
             PendingRead::Subscribe(..) => self.replicas.check_stream_limit(),
             // These shards may not hold the account, so they cannot tell that a session was replaced.
-            PendingRead::History(..) | PendingRead::Presence(..)
+            PendingRead::History(..) | PendingRead::Presence(..) | PendingRead::Feature(..)
                 if caller.session < self.replicas.newest_session(&caller, &self.shard_map) =>
             {
                 let session = caller.session;
@@ -296,7 +339,13 @@ impl Node {
     }
 
     fn send(&mut self, request: SendRequest, target: CallTarget, caller: Caller, to: ReplyTo) {
+        let expires_ms = match (request.ttl_ms > 0).then(|| self.expiry_after(request.ttl_ms, target)) {
+            None => 0,
+            Some(Ok(at)) => at,
+            Some(Err(refusal)) => return self.ingress.refuse(to, refusal),
+        };
         let command = SendCommand {
+            expires_ms,
             sender: request.sender,
             device: request.device,
             session: request.session,

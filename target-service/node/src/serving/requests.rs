@@ -3,14 +3,17 @@
 use chat_state::chat::ids;
 use firedrill_proto::chat::v1::{
     AbortOperationRequest, AbortOperationResponse, AcknowledgeRequest, AcknowledgeResponse, AuditRequest,
-    AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ContactsRequest,
-    ContactsResponse, DigestRequest, DigestResponse, FenceRequest, FenceResponse, GroupChangeKind, HistoryRequest,
-    HistoryResponse, ImportContactsRequest, ImportContactsResponse, OpenRequest, OpenResponse, OpenSessionRequest,
-    OpenSessionResponse, PresenceRequest, PresenceResponse, RampLoginsRequest, RampLoginsResponse, RequestCodeRequest,
-    RequestCodeResponse, RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetVerificationRequest,
+    AuditResponse, BackupRequest, BackupResponse, ChangeGroupRequest, ChangeGroupResponse, ClaimKeyRequest,
+    ClaimKeyResponse, ContactsRequest, ContactsResponse, CreateFileRequest, DeleteFileRequest, DigestRequest,
+    DigestResponse, Done, FenceRequest, FenceResponse, GroupChangeKind, HistoryRequest, HistoryResponse,
+    ImportContactsRequest, ImportContactsResponse, OpenRequest, OpenResponse, OpenSessionRequest, OpenSessionResponse,
+    PinList, PinsRequest, PostStoryRequest, PresenceRequest, PresenceResponse, PublishKeysRequest, PublishKeysResponse,
+    RampLoginsRequest, RampLoginsResponse, ReadFileRequest, ReadFileResponse, RequestCodeRequest, RequestCodeResponse,
+    RoutesRequest, RoutesResponse, SendRequest, SendResponse, SetPinsRequest, SetVerificationRequest,
     SetVerificationResponse, SignUpRequest, SignUpResponse, StartOperationRequest, StartOperationResponse,
-    StatusRequest, StatusResponse, SubscribeEvent, SubscribeRequest, TransferLeaderRequest, TransferLeaderResponse,
-    UpdateReceiptRequest, UpdateReceiptResponse,
+    StatusRequest, StatusResponse, StoriesRequest, StoriesResponse, SubscribeEvent, SubscribeRequest,
+    TransferLeaderRequest, TransferLeaderResponse, UpdateReceiptRequest, UpdateReceiptResponse, WriteFileRequest,
+    WriteFileResponse,
 };
 use prost::{DecodeError, Message, bytes::Bytes};
 
@@ -106,6 +109,16 @@ requests! {
     Messaging/Contacts(ContactsRequest) -> ContactsResponse, "contacts", Some(Class::Sync);
     Messaging/ChangeGroup(ChangeGroupRequest) -> ChangeGroupResponse, "change_group", Some(Class::Send);
     Messaging/History(HistoryRequest) -> HistoryResponse, "history", Some(Class::Sync);
+    Messaging/SetPins(SetPinsRequest) -> PinList, "set_pins", Some(Class::Send);
+    Messaging/Pins(PinsRequest) -> PinList, "pins", Some(Class::Sync);
+    Messaging/PostStory(PostStoryRequest) -> Done, "post_story", Some(Class::Send);
+    Messaging/Stories(StoriesRequest) -> StoriesResponse, "stories", Some(Class::Sync);
+    Messaging/PublishKeys(PublishKeysRequest) -> PublishKeysResponse, "publish_keys", Some(Class::Send);
+    Messaging/ClaimKey(ClaimKeyRequest) -> ClaimKeyResponse, "claim_key", Some(Class::Send);
+    Messaging/CreateFile(CreateFileRequest) -> Done, "create_file", Some(Class::Sync);
+    Messaging/WriteFile(WriteFileRequest) -> WriteFileResponse, "write_file", Some(Class::Sync);
+    Messaging/ReadFile(ReadFileRequest) -> ReadFileResponse, "read_file", Some(Class::Sync);
+    Messaging/DeleteFile(DeleteFileRequest) -> Done, "delete_file", Some(Class::Sync);
     Messaging/Routes(RoutesRequest) -> RoutesResponse, "routes", None;
     Admin/Audit(AuditRequest) -> AuditResponse, "audit", None;
     Admin/Status(StatusRequest) -> StatusResponse, "status", None;
@@ -130,10 +143,20 @@ impl Request {
             Self::OpenSession(OpenSessionRequest { user, .. })
             | Self::Subscribe(SubscribeRequest { user, .. })
             | Self::Acknowledge(AcknowledgeRequest { user, .. })
+            | Self::Stories(StoriesRequest { user, .. })
+            | Self::ClaimKey(ClaimKeyRequest { user, .. })
+            | Self::ReadFile(ReadFileRequest { user, .. })
             | Self::Presence(PresenceRequest { user, .. }) => RoutingKey::User(*user),
             Self::Open(OpenRequest { caller, .. })
             | Self::UpdateReceipt(UpdateReceiptRequest { caller, .. })
             | Self::ImportContacts(ImportContactsRequest { caller, .. })
+            | Self::SetPins(SetPinsRequest { caller, .. })
+            | Self::Pins(PinsRequest { caller, .. })
+            | Self::PostStory(PostStoryRequest { caller, .. })
+            | Self::PublishKeys(PublishKeysRequest { caller, .. })
+            | Self::CreateFile(CreateFileRequest { caller, .. })
+            | Self::WriteFile(WriteFileRequest { caller, .. })
+            | Self::DeleteFile(DeleteFileRequest { caller, .. })
             | Self::Contacts(ContactsRequest { caller, .. }) => RoutingKey::User(caller.unwrap_or_default().user),
             Self::Send(it) if it.group == 0 => RoutingKey::Conversation(ids::conversation_id(it.sender, it.recipient)),
             Self::ChangeGroup(it) if it.kind() == GroupChangeKind::GroupCreate => {
@@ -167,6 +190,16 @@ impl Request {
             | Self::ChangeGroup(ChangeGroupRequest { epoch, .. })
             | Self::History(HistoryRequest { epoch, .. })
             | Self::Audit(AuditRequest { epoch, .. })
+            | Self::SetPins(SetPinsRequest { epoch, .. })
+            | Self::Pins(PinsRequest { epoch, .. })
+            | Self::PostStory(PostStoryRequest { epoch, .. })
+            | Self::Stories(StoriesRequest { epoch, .. })
+            | Self::PublishKeys(PublishKeysRequest { epoch, .. })
+            | Self::ClaimKey(ClaimKeyRequest { epoch, .. })
+            | Self::CreateFile(CreateFileRequest { epoch, .. })
+            | Self::WriteFile(WriteFileRequest { epoch, .. })
+            | Self::ReadFile(ReadFileRequest { epoch, .. })
+            | Self::DeleteFile(DeleteFileRequest { epoch, .. })
             | Self::Fence(FenceRequest { epoch, .. }) => Some(epoch),
             _ => None,
         }
@@ -184,6 +217,16 @@ impl Request {
             | Self::ImportContacts(ImportContactsRequest { caller, .. })
             | Self::Contacts(ContactsRequest { caller, .. })
             | Self::ChangeGroup(ChangeGroupRequest { caller, .. })
+            | Self::SetPins(SetPinsRequest { caller, .. })
+            | Self::Pins(PinsRequest { caller, .. })
+            | Self::PostStory(PostStoryRequest { caller, .. })
+            | Self::Stories(StoriesRequest { caller, .. })
+            | Self::PublishKeys(PublishKeysRequest { caller, .. })
+            | Self::ClaimKey(ClaimKeyRequest { caller, .. })
+            | Self::CreateFile(CreateFileRequest { caller, .. })
+            | Self::WriteFile(WriteFileRequest { caller, .. })
+            | Self::ReadFile(ReadFileRequest { caller, .. })
+            | Self::DeleteFile(DeleteFileRequest { caller, .. })
             | Self::History(HistoryRequest { caller, .. }) => {
                 caller.as_mut().map(|it| (it.user, it.device, &mut it.session))
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use chat_state::chat::{NO_SESSION, Refused, Reply};
-use firedrill_proto::chat::v1::{AcknowledgeResponse, FenceResponse};
+use firedrill_proto::chat::v1::{AcknowledgeResponse, Done, FenceResponse};
 
 use crate::serving::{
     answer::{RETRY_BUSY, Reason, Refusal},
@@ -34,6 +34,8 @@ pub(crate) enum Waiter {
     Compare,
     /// Internal: freezing or resuming the shard for a cluster move.
     Retire,
+    /// The deletion of what has expired.
+    Expire,
     /// The caller was answered before the outcome was known (`ack-before-durable`).
     AlreadyAnswered,
 }
@@ -51,6 +53,7 @@ impl Waiter {
             Self::Slots => "slots",
             Self::Compare => "compare_copy",
             Self::Retire => "retire",
+            Self::Expire => "expire",
             Self::AlreadyAnswered => "nobody",
         }
     }
@@ -83,6 +86,10 @@ impl Waiter {
             Reply::Imported(response) => to.send(Ok(response)),
             Reply::GroupChanged(response) => to.send(Ok(response)),
             Reply::Acknowledged { acknowledged } => to.send(Ok(AcknowledgeResponse { acknowledged })),
+            Reply::Pins(response) => to.send(Ok(response)),
+            Reply::KeysPublished(response) => to.send(Ok(response)),
+            Reply::KeyClaimed(response) => to.send(Ok(response)),
+            Reply::Done => to.send(Ok(Done {})),
             Reply::Fenced { .. } => to.send(Ok(FenceResponse {})),
             Reply::Refused(refused) => {
                 let mut refusal = refusal(reason_of(&refused), refused.to_string());
@@ -117,6 +124,7 @@ pub(crate) const fn reason_of(refused: &Refused) -> Reason {
         | Refused::PhoneInvalid
         | Refused::DeviceInvalid { .. }
         | Refused::BodyTooLarge { .. }
+        | Refused::FileTooLarge { .. }
         | Refused::SelfSend { .. }
         | Refused::TooMany { .. }
         | Refused::ConversationIdCollision { .. }

@@ -173,6 +173,7 @@ pub(crate) fn delete_shard(id: u32, disk: &dyn Disk, log: &mut Log) -> Result<bo
         log.forget(id)?;
         log.sync()?;
     }
+    crate::features::local_copy::remove_copies(disk, id, |_| true)?;
     let stored = storage::remove(disk, &state_file(id))?;
     // Remove the marker last, so that it guards the damaged file for as long as that exists.
     crate::startup::quarantine_marker::remove_marker(disk, id)?;

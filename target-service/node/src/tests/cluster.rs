@@ -31,6 +31,15 @@ impl WallClock for ManualWallClock {
     }
 }
 
+/// A wall clock that follows virtual time, with a skew in milliseconds.
+struct RunningWallClock(Clock, i64);
+
+impl WallClock for RunningWallClock {
+    fn now_ms(&self) -> u64 {
+        (self.0.wall_ms() + self.0.now().as_millis() as u64).saturating_add_signed(self.1)
+    }
+}
+
 /// A network that delivers messages instantly unless the link is cut.
 #[derive(Default)]
 pub(super) struct TestNetwork {
@@ -96,6 +105,8 @@ pub(super) struct Cluster {
     pub(super) clock: Clock,
     /// The wall-clock time shared by all nodes.
     pub(super) wall_ms: Arc<AtomicU64>,
+    /// The nodes whose wall clocks run instead, with the skew that each has from its next start.
+    pub(super) running_clocks: BTreeMap<u64, i64>,
     pub(super) observer: Option<Arc<dyn Observer>>,
     /// The map epoch that clients use.
     pub(super) epoch: u64,
@@ -122,6 +133,7 @@ impl Cluster {
             tasks: BTreeMap::new(),
             clock: Clock::new(Arc::new(ManualWallClock(Arc::clone(&wall_ms)))),
             wall_ms,
+            running_clocks: BTreeMap::new(),
             observer: None,
             epoch: 1,
         }
@@ -138,7 +150,10 @@ impl Cluster {
 
     pub(super) fn start_node(&mut self, node: u64) {
         let config = self.configs[&node].clone();
-        let clock = Clock::new(Arc::new(ManualWallClock(Arc::clone(&self.wall_ms))));
+        let clock = match self.running_clocks.get(&node) {
+            Some(skew_ms) => Clock::new(Arc::new(RunningWallClock(self.clock.clone(), *skew_ms))),
+            None => Clock::new(Arc::new(ManualWallClock(Arc::clone(&self.wall_ms)))),
+        };
         let (handle, inbox) = channel(&config, clock.clone());
         let transport = NodeTransport {
             node,
@@ -498,6 +513,7 @@ impl TestUser {
             epoch: self.epoch,
             timeout_ms: 0,
             group: 0,
+            ttl_ms: 0,
         }
     }
 

@@ -6,6 +6,7 @@ mod bad_input;
 mod clock_skew;
 mod cluster;
 mod cluster_move;
+mod features;
 mod full_user_log;
 mod groups;
 mod leader_transfer;

@@ -116,6 +116,8 @@ impl CallError {
                     | Reason::NoSuchConversation
                     | Reason::NotMember
                     | Reason::GroupFull
+                    | Reason::NoSuchFile
+                    | Reason::DiskFull
                     | Reason::WrongCode
                     | Reason::Resync
                     | Reason::UnsupportedVersion

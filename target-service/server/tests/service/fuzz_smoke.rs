@@ -204,6 +204,7 @@ fn commands() -> Vec<u8> {
         body: "hello".into(),
         group: 0,
         newest_session: 0,
+        expires_ms: 0,
     }));
     assert_eq!(items.len(), 1, "the message must be in the outbox");
     let through = items[0].outbox_sequence;
@@ -277,6 +278,7 @@ fn requests() -> Vec<u8> {
         epoch: 1,
         timeout_ms: 2000,
         group: 0,
+        ttl_ms: 0,
     };
     let subscribe = SubscribeRequest {
         user: 2,

@@ -48,6 +48,11 @@ pub(super) enum Space {
     MovedDedupByTime = 35,
     Body = 36,
     BodyRefCount = 37,
+    Expiry = 38,
+    Story = 39,
+    Pins = 40,
+    DeviceKeys = 41,
+    File = 42,
 }
 
 impl Key {
@@ -314,6 +319,38 @@ impl Key {
     /// That index up to and including `time_ms`.
     pub(super) fn moved_dedup_until(time_ms: u64) -> RangeInclusive<Self> {
         Self::of(Space::MovedDedupByTime)..=Self::of(Space::MovedDedupByTime).u64(time_ms.saturating_add(1))
+    }
+
+    /// Index of messages and stories in expiry order: a time followed by the record's key.
+    pub(super) fn expiry(time_ms: u64, record: &[u8]) -> Self {
+        Self::of(Space::Expiry).u64(time_ms).suffix(record)
+    }
+
+    /// That index up to and including `time_ms`.
+    pub(super) fn expiries_until(time_ms: u64) -> RangeInclusive<Self> {
+        Self::of(Space::Expiry)..=Self::expiry(time_ms, &[u8::MAX])
+    }
+
+    pub(super) fn story(user: u64, id: u64) -> Self {
+        Self::of(Space::Story).u64(user).u64(id)
+    }
+
+    pub(super) fn stories(user: u64) -> RangeInclusive<Self> {
+        Self::story(user, 0)..=Self::story(user, u64::MAX)
+    }
+
+    pub(super) fn pins(user: u64) -> Self {
+        Self::of(Space::Pins).u64(user)
+    }
+
+    /// A device's entry in the key directory.
+    pub(super) fn device_keys(user: u64, device: u32) -> Self {
+        Self::of(Space::DeviceKeys).u64(user).u32(device)
+    }
+
+    /// A file's manifest.
+    pub(super) fn file(user: u64, id: u64) -> Self {
+        Self::of(Space::File).u64(user).u64(id)
     }
 
     /// Wraps the bytes of a stored key.

@@ -1,7 +1,7 @@
 //! Queries for a user's conversations, contacts and groups.
 
 use firedrill_proto::chat::v1::{
-    AuditResponse, Contact, HistoryRequest, HistoryResponse, Member as MemberAnswer, OpenResponse,
+    AuditResponse, Contact, HistoryRequest, HistoryResponse, Member as MemberAnswer, OpenResponse, PinList, Story,
     Thread as ThreadAnswer,
 };
 
@@ -12,7 +12,7 @@ use super::{
     ids,
     keys::{Key, u64_at},
     query::state,
-    records::{Account, ContactRecord, Conversation, Device, Member, Sender, Thread},
+    records::{Account, ContactRecord, Conversation, Device, FileManifest, Member, Present, Sender, Thread},
     refused::Refused,
     slots, store,
     validate::QUERY_ITEMS_MAX,
@@ -110,6 +110,55 @@ impl Machine {
             return Ok(Err(not_member));
         }
         Ok(Ok(self.history(id, after, limit)?))
+    }
+
+    /// Returns a user's pinned chats.
+    ///
+    /// # Errors
+    /// Fails if the database fails or is corrupt.
+    pub fn pins(&self, user: u64) -> Result<PinList, ChatError> {
+        Ok(store::get(self.read()?, &Key::pins(user))?.unwrap_or_default())
+    }
+
+    /// Returns a user's stories, including any whose deletion is due.
+    ///
+    /// # Errors
+    /// Fails if the database fails or is corrupt.
+    pub fn stories(&self, user: u64) -> Result<Vec<Story>, ChatError> {
+        let found = store::scan(self.read()?, &Key::stories(user), usize::MAX, usize::MAX)?;
+        Ok(found.into_iter().map(|it| it.1).collect())
+    }
+
+    /// Returns whether the shard has ever held something that expires.
+    #[must_use]
+    pub const fn has_expiries(&self) -> bool {
+        self.meta.has_expiries
+    }
+
+    /// Returns whether something is to be deleted at the Unix time `now_ms`.
+    ///
+    /// # Errors
+    /// Fails if the database fails or is corrupt.
+    pub fn is_expiry_due(&self, now_ms: u64) -> Result<bool, ChatError> {
+        Ok(!store::scan::<Present>(self.read()?, &Key::expiries_until(now_ms), 1, usize::MAX)?.is_empty())
+    }
+
+    /// Returns how many files were created, and how many deleted.
+    #[must_use]
+    pub const fn file_counts(&self) -> (u64, u64) {
+        (self.meta.files_created, self.meta.files_deleted)
+    }
+
+    /// Returns the manifests of all files.
+    ///
+    /// # Errors
+    /// Fails if the database fails or is corrupt.
+    pub fn files(&self) -> Result<Vec<FileManifest>, ChatError> {
+        let all = Key::file(0, 0)..=Key::file(u64::MAX, u64::MAX);
+        Ok(store::scan(self.read()?, &all, usize::MAX, usize::MAX)?
+            .into_iter()
+            .map(|it| it.1)
+            .collect())
     }
 
     fn shows_all_history(&self) -> bool {

@@ -38,6 +38,7 @@ pub use error::ChatError;
 pub use fuzz::fuzz_calls;
 pub use machine::Machine;
 pub use query::{Counts, DeviceState, OutboxState};
+pub use records::FileManifest;
 pub use refused::{NO_SESSION, Refused};
 pub use reply::{Applied, Committed, Outcome, Reply};
 pub use settings::Settings;

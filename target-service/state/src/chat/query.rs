@@ -99,6 +99,7 @@ impl Machine {
                 recipient: it.recipient,
                 body: it.body,
                 change: it.change,
+                expires_ms: it.expires_ms,
             })
             .collect();
         Ok(HistoryResponse {

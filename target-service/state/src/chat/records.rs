@@ -73,6 +73,14 @@ pub(super) struct Meta {
     /// The id of the last aborted cluster move. Late commands for it are ignored.
     #[prost(uint64, tag = "24")]
     pub(super) served_on: u64,
+    /// The shard has held a message or story that expires.
+    #[prost(bool, tag = "25")]
+    pub(super) has_expiries: bool,
+    /// Number of files created, which is also the last one's number.
+    #[prost(uint64, tag = "26")]
+    pub(super) files_created: u64,
+    #[prost(uint64, tag = "27")]
+    pub(super) files_deleted: u64,
 }
 
 /// Ownership of a conversation slot that was handed off.
@@ -305,6 +313,9 @@ pub(super) struct StoredBody {
     /// Set if this position holds a group change instead of a message.
     #[prost(message, optional, tag = "7")]
     pub(super) change: Option<firedrill_proto::chat::v1::GroupChange>,
+    /// When the body is deleted, or 0.
+    #[prost(uint64, tag = "8")]
+    pub(super) expires_ms: u64,
 }
 
 /// The message that a client id was used for.
@@ -365,4 +376,38 @@ pub(super) struct HeldDelivery {
     pub(super) time_ms: u64,
     #[prost(message, optional, tag = "2")]
     pub(super) delivery: Option<Delivery>,
+}
+
+/// A device's public keys.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct DeviceKeys {
+    /// The shard's generation when they were published.
+    #[prost(fixed64, tag = "1")]
+    pub(super) generation: u64,
+    #[prost(uint64, tag = "2")]
+    pub(super) batch: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(super) identity_key: Bytes,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub(super) one_time_keys: Vec<Bytes>,
+}
+
+/// What the log holds of a file. The chunks are stored and replicated outside it.
+#[derive(Clone, PartialEq, Message)]
+pub struct FileManifest {
+    /// Unique within the shard, and greater than those of earlier files.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The owner.
+    #[prost(uint64, tag = "2")]
+    pub user: u64,
+    /// The owner's name for it.
+    #[prost(uint64, tag = "3")]
+    pub id: u64,
+    /// In bytes.
+    #[prost(uint64, tag = "4")]
+    pub size: u64,
+    /// The XXH3-64 of each chunk.
+    #[prost(fixed64, repeated, tag = "5")]
+    pub checksums: Vec<u64>,
 }

@@ -72,6 +72,15 @@ pub enum Refused {
         /// The limit.
         max: u64,
     },
+    /// The file exceeds the size limit.
+    #[error(
+        "a file of {bytes} bytes is too large: split it into files of at most {} bytes",
+        super::validate::FILE_BYTES_MAX
+    )]
+    FileTooLarge {
+        /// Its size.
+        bytes: u64,
+    },
     /// The verification code is wrong or expired, or there were too many wrong attempts.
     #[error("wrong code: request a new one")]
     WrongCode,

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_proto::chat::v1::{
-    ChangeGroupResponse, Command, CompareCopyCommand, ImportContactsResponse, OpenSessionResponse, RequestCodeResponse,
-    SendResponse, SignUpResponse, SlotStage, UpdateReceiptResponse, command,
+    ChangeGroupResponse, ClaimKeyResponse, Command, CompareCopyCommand, ImportContactsResponse, OpenSessionResponse,
+    PinList, PublishKeysResponse, RequestCodeResponse, SendResponse, SignUpResponse, SlotStage, UpdateReceiptResponse,
+    command,
 };
 use prost::Message as _;
 
@@ -89,6 +90,14 @@ pub enum Reply {
     Receipted(UpdateReceiptResponse),
     /// Reply to a contact import.
     Imported(ImportContactsResponse),
+    /// The user's pinned chats.
+    Pins(PinList),
+    /// The result of publishing keys.
+    KeysPublished(PublishKeysResponse),
+    /// A key that has left the directory.
+    KeyClaimed(ClaimKeyResponse),
+    /// A command that returns nothing has succeeded.
+    Done,
     /// Reply to an acknowledgement.
     Acknowledged {
         /// The device's new cursor.

@@ -65,6 +65,19 @@ pub const ACKNOWLEDGED_MAX: u64 = 4096;
 /// Maximum items returned by one query, regardless of the requested limit.
 pub const QUERY_ITEMS_MAX: usize = 1000;
 
+/// The lifetimes that a self-destructing message can have, in milliseconds.
+pub const TTL_MS: std::ops::RangeInclusive<u64> = 1000..=31 * STORY_MS;
+/// The lifetime of a story.
+pub const STORY_MS: u64 = 24 * 60 * 60 * 1000;
+/// Stories per user.
+pub const STORIES_MAX: usize = 100;
+/// The size of a file.
+pub const FILE_BYTES_MAX: u64 = 1 << 30;
+/// The size of each chunk of a file but the last.
+pub const CHUNK_BYTES: u64 = 128 << 10;
+/// Files per shard.
+pub const FILES_MAX: u64 = 1000;
+
 /// Validates a sign-up on `shard` and returns the normalised phone number.
 ///
 /// # Errors

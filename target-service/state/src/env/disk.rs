@@ -69,6 +69,10 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     fn create_dir(&self, dir: &str) -> DiskResult<()>;
     /// Makes the names in `dir` durable.
     fn sync_dir(&self, dir: &str) -> DiskResult<()>;
+    /// Returns the free space in bytes, if it is known.
+    fn available(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// An open file. Offsets and lengths are bytes.
@@ -175,6 +179,12 @@ impl RealDisk {
 }
 
 impl Disk for RealDisk {
+    fn available(&self) -> Option<u64> {
+        rustix::fs::statvfs(&self.root)
+            .ok()
+            .map(|it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+
     fn create(&self, name: &str) -> DiskResult<Box<dyn DiskFile>> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);

@@ -139,6 +139,10 @@ impl Names {
 }
 
 impl Disk for VolatileDisk {
+    fn available(&self) -> Option<u64> {
+        self.backing.available()
+    }
+
     fn create(&self, name: &str) -> DiskResult<Box<dyn DiskFile>> {
         let mut names = self.names();
         if self.exists_in(&names, name)? {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use firedrill_proto::chat::v1::Caller;
 use firedrill_workload::client::AttemptResult;
+use target_service::node::Request;
 
 use crate::history::{Contact, Marks, OnlineStatus};
 
@@ -27,6 +28,9 @@ pub trait ChatClient: Send + Sync + 'static {
     fn shard_of_user(&self, user: u64) -> String;
     /// Returns the conversation of two users and the shard that holds it.
     fn conversation(&self, a: u64, b: u64) -> (u64, String);
+
+    /// Makes any call on a device's connection, and returns the encoded response.
+    async fn request(&self, caller: Caller, request: Request, timeout: Duration) -> AttemptResult<bytes::Bytes>;
 
     /// Creates an account.
     async fn sign_up(&self, phone: &str, timeout: Duration) -> AttemptResult<Account>;

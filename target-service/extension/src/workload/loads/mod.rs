@@ -1,6 +1,7 @@
 //! Registers the chat loads, and validates, plans and describes them.
 
 mod entries;
+pub(super) mod features;
 
 use firedrill::{
     register_load,

@@ -6,15 +6,19 @@ mod body;
 mod code;
 mod contact;
 mod delivery;
+mod expiry;
+mod file;
 mod group;
+mod key_directory;
 mod log;
 mod outbox;
+mod profile;
 mod receipt;
 mod send;
 mod slots;
 mod thread;
 
-use firedrill_proto::chat::v1::{Command, RetireCommand, command};
+use firedrill_proto::chat::v1::{Caller, Command, RetireCommand, command};
 
 use super::{
     error::ChatError,
@@ -108,6 +112,13 @@ impl Applier<'_> {
             Some(command::Command::CompareCopy(_)) => Ok(Reply::CompareMarked),
             Some(command::Command::Slots(it)) => self.slot_command(it, command.time_ms)?,
             Some(command::Command::Fence(it)) => self.fence(&it.sessions)?,
+            Some(command::Command::Expire(it)) => self.expire(*it)?,
+            Some(command::Command::PostStory(it)) => self.post_story(it)?,
+            Some(command::Command::SetPins(it)) => self.set_pins(it)?,
+            Some(command::Command::PublishKeys(it)) => self.publish_keys(it)?,
+            Some(command::Command::ClaimKey(it)) => self.claim_key(it)?,
+            Some(command::Command::CreateFile(it)) => self.create_file(it)?,
+            Some(command::Command::DeleteFile(it)) => self.delete_file(it)?,
             Some(command::Command::Retire(_)) | None => Err(Refused::Malformed {
                 what: "the command is unknown to this version",
             }),
@@ -161,6 +172,18 @@ impl Applier<'_> {
             }
         }
         Ok(Ok(Reply::Fenced { sessions: ended }))
+    }
+
+    /// Returns the caller if this shard holds its account and its session is current.
+    fn account_holder(&self, caller: Option<Caller>) -> Step<Caller> {
+        let it = caller.unwrap_or_default();
+        granted!(validate::own_device(
+            it.user,
+            it.device,
+            self.meta.shard,
+            self.meta.shards
+        ));
+        Ok(self.check_session(it.user, it.device, it.session)?.map(|_| it))
     }
 
     fn is_fenced(&self, session: u64) -> Result<bool, ChatError> {

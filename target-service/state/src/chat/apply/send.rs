@@ -69,7 +69,12 @@ impl Applier<'_> {
             sender_device: command.device,
             client_id: command.client_id,
             recipient: command.recipient,
-            body: command.body.clone(),
+            // A body that expires has one copy, so that one log entry deletes it.
+            body: if command.expires_ms == 0 {
+                command.body.clone()
+            } else {
+                bytes::Bytes::new()
+            },
             ..OutboxItem::default()
         };
         self.post(to, &item)?;
@@ -175,9 +180,12 @@ impl Applier<'_> {
             body: command.body.clone(),
             time_ms: self.meta.time_ms,
             change: None,
+            expires_ms: command.expires_ms,
         };
         self.meta.messages += 1;
-        self.put_tracked(&Key::message(conversation, position), &message)
+        let key = Key::message(conversation, position);
+        self.schedule_expiry(&key, command.expires_ms)?;
+        self.put_tracked(&key, &message)
     }
 
     /// Stores a dedup record, so that a retry gets the original reply.

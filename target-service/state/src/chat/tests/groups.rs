@@ -51,6 +51,7 @@ pub(super) fn send_to_group(from: Client, group: u64, client_id: u64, body: &str
         body: body.as_bytes().to_vec().into(),
         group,
         newest_session: 0,
+        expires_ms: 0,
     })
 }
 

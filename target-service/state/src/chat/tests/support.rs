@@ -166,6 +166,7 @@ pub(super) fn send(from: (u64, u32, u64), recipient: u64, client_id: u64, body: 
         body: body.as_bytes().to_vec().into(),
         group: 0,
         newest_session: 0,
+        expires_ms: 0,
     })
 }
 

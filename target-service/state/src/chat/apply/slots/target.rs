@@ -7,7 +7,7 @@ use crate::chat::{
     apply::{Applier, delivery::AcceptResult},
     error::ChatError,
     keys::{Key, Space},
-    records::{Dedup, Present, Sender, Slot},
+    records::{Dedup, Present, Sender, Slot, StoredBody},
     slots::{self, hash},
     store,
 };
@@ -92,6 +92,8 @@ impl Applier<'_> {
         store::put_raw(self.table, &key, &it.value)?;
         if is_message(&it.key, &it.value)? {
             self.meta.messages += 1;
+            let message: StoredBody = store::get(self.table, &key)?.unwrap_or_default();
+            self.schedule_expiry(&key, message.expires_ms)?;
         }
         if space == Space::MovedDedup as u8 {
             let dedup: Dedup = prost::Message::decode(it.value.clone())
