@@ -78,7 +78,7 @@ remove_idle_group() {
 # simulate FILE...: runs the chat scenarios among the files in virtual time.
 simulate() {
   local chat
-  mapfile -t chat < <(grep -l 'kind: messaging' "$@")
+  mapfile -t chat < <(grep -lE 'kind: messaging|preset: chat' "$@")
   scenarios sim --backend sim --jobs 2 --timeout 3000 "${chat[@]}"
 }
 

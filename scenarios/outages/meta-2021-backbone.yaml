@@ -93,6 +93,7 @@ portable:
         - &backbone { at: 0s, partition: { all_nodes: true, plane: peer }, heal_after: 30s }
         - &clients { at: 0s, reset: { from: all, to: all, plane: client }, heal_after: 30s }
         - &restart { at: 50s, restart_clients: { share: 1 } }
+    - { needs: [system.kind=messaging], steps: [*backbone, *clients, *restart] }
     - { needs: ["load[0].send"], not_carried_over: [the cut between servers; the system has no peers], steps: [*clients, *restart] }
     - not_carried_over:
         - the logins of thousands of devices; the storm is the load's own connections, and 5 s at an assumed three times its rate

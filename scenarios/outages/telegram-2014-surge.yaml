@@ -56,10 +56,14 @@ load:
     rate: 1.25/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }
     timeout: 2s
+  - { self_destruct: { users: 2, after: 5s }, rate: 1/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
+  - { file: { users: 1, size: 300KiB, count: 4 }, rate: 1/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
 steady_state:
   for: 8s
   timeout: 20s
   require:
+    - self_destruct.p99 < 1s
+    - file.p99 < 1s
     - send.success >= 99%
     - send.p99 < 1s
     - deliver.success >= 99%
@@ -117,6 +121,7 @@ portable:
         - &rise { at: 3s, load: { factor: 17.24 }, heal_after: 30s }
         - { at: 11s, add_nodes: { nodes: [$spare], expect_outcome: completed, timeout: 2m } }
     - { needs: ["load[0].send", system.operations.add_member], system: { spares: 1 }, steps: *logins }
+    - { needs: [system.kind=messaging], system: { spares: 1 }, steps: *logins }
     - { needs: ["load[0].send"], not_carried_over: [the added server; the system has no operation for it], steps: [*away, *rise] }
     - needs: [system.operations.add_member]
       system: { spares: 1 }

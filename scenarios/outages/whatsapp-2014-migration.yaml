@@ -80,8 +80,20 @@ portable:
     - the move of single shards to other hosts; a whole server is erased, and an empty one joins under its name
     - the throttled copy of a large data set; there is only the data that the run has written
     - the kill of the migration controller at a cut-over; the leader is replaced instead
+  min_nodes: 2
   settle: { timeout: 90s }
   timelines:
+    - needs: [system.kind=messaging]
+      not_carried_over: [the erasure and the second server; one server's replicas move to a spare]
+      system: { spares: 1 }
+      steps:
+        - at: 0s
+          migrate:
+            shards: all
+            from: { node: n1 }
+            to: { node: $spare }
+            interrupt: { at: 50%, with: { kill: source }, heal_after: 3s }
+            expect_outcome: completed
     - needs: ["load[0].send", system.operations.remove_member]
       not_carried_over: [the kill of a copy's source; the system reports no leader to choose it by]
       steps:

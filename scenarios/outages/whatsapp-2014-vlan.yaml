@@ -64,6 +64,7 @@ portable:
   not_carried_over:
     - the fan-out to 1200 devices and the login limit; the load and its users are the system's own
     - the ratio of each cut to the election timeout; a system that takes over 4 s to detect a failure sees only delays
+  min_nodes: 2
   settle: { timeout: 90s }
   timelines:
     - needs: ["load[0].send"]

@@ -41,10 +41,14 @@ load:
     rate: 30/s
     retry: { attempts: 8, base: 50ms, cap: 1s }
     timeout: 2s
+  - { pin: { users: 6, devices: 2 }, rate: 5/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
+  - { story: { users: 6, devices: 2 }, rate: 5/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
 steady_state:
   for: 6s
   timeout: 20s
   require:
+    - pin.p99 < 1s
+    - story.p99 < 1s
     - send.success >= 99%
     - send.p99 < 1s
     - open.success >= 99%
@@ -79,6 +83,10 @@ portable:
   settle: { timeout: 90s }
   # One batch holds all nodes, so the gate stops nothing. Its timeout is the time until the operators roll back.
   timelines:
+    - needs: [system.kind=messaging]
+      steps:
+        - { at: 0s, upgrade: { to: "2-bad", gate: none, expect_outcome: completed } }
+        - { at: 45s, rollback: { to: "2", gate: none, expect_outcome: completed } }
     - needs: [system.releases.bad, "load[0].put"]
       steps: &put
         - at: 0s

@@ -82,13 +82,17 @@ pub(crate) fn find_duplicate(jobs: &[Job]) -> Option<&Job> {
 
 /// Assigns each job its output directory and returns the directory for the batch summary.
 ///
-/// A single job uses `named` itself and has no summary directory. Several jobs go below `named`, which defaults to a
-/// new `runs/batch-N`.
+/// Unless `is_batch`, a single job uses `named` itself and has no summary directory. Otherwise jobs go below `named`,
+/// which defaults to a new `runs/batch-N`.
 ///
 /// # Errors
 /// Fails if the batch directory cannot be created.
-pub(crate) fn assign_dirs(jobs: &mut [Job], named: Option<&Path>) -> Result<Option<PathBuf>, OutputDirError> {
-    if let [job] = jobs {
+pub(crate) fn assign_dirs(
+    jobs: &mut [Job],
+    named: Option<&Path>,
+    is_batch: bool,
+) -> Result<Option<PathBuf>, OutputDirError> {
+    if !is_batch && let [job] = jobs {
         job.dir = named.map(Path::to_owned);
         return Ok(None);
     }
@@ -221,13 +225,13 @@ mod tests {
     fn assigns_each_run_its_own_directory() {
         let out = Path::new("out");
         let mut one = [job(1)];
-        assert_eq!(assign_dirs(&mut one, Some(out)).unwrap(), None);
+        assert_eq!(assign_dirs(&mut one, Some(out), false).unwrap(), None);
         assert_eq!(one[0].dir.as_deref(), Some(out));
         let mut two = [job(1), job(2)];
-        assert_eq!(assign_dirs(&mut two, Some(out)).unwrap(), Some(out.to_owned()));
+        assert_eq!(assign_dirs(&mut two, Some(out), false).unwrap(), Some(out.to_owned()));
         assert_eq!(two[1].dir.as_deref(), Some(Path::new("out/x/2")));
         let mut unnamed = [job(1)];
-        assert_eq!(assign_dirs(&mut unnamed, None).unwrap(), None);
+        assert_eq!(assign_dirs(&mut unnamed, None, false).unwrap(), None);
         assert_eq!(unnamed[0].dir, None);
     }
 

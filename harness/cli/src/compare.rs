@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use firedrill_core::base::{Exit, did_you_mean};
 use firedrill_report as report;
-use firedrill_report::{METRICS, Readings};
+use firedrill_report::{METRICS, OutageChange, OutageComparison, Readings, Scorecard};
 
 use crate::{
+    catalogue,
     check::{exit_for_truncation, find_runs},
     error::{Ended, OrExit as _, fail},
     output::{note, out, out_json},
@@ -22,6 +23,7 @@ Examples:
                                                 compare fewer metrics, which needs fewer runs
   firedrill compare --mitigation /tmp/outage /tmp/gate
                                                 compare an outage with a scenario that mitigates it
+  firedrill compare /tmp/nats /tmp/rabbitmq     compare two results of `firedrill run outages`, on any two systems
   firedrill compare /tmp/once /tmp/again        the same system twice: at most a 5% chance of a false `worse`
 
 B - A is how much longer B takes, and the interval is the confidence interval of that difference. `worse` and `better`
@@ -30,13 +32,13 @@ mean that the difference is statistically significant and exceeds the measuremen
 See docs/recovery-time.md.
 
 Exits with 6 if any metric is worse, 2 if there is nothing to compare, 5 if a run was left out because its history is
-truncated, and 0 otherwise.";
+truncated, and 0 otherwise. Two scorecards also give 6 for a new failure or loss, and 5 if B lacks a result.";
 
 /// Arguments of `compare`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Runs before the change: a run directory, or a directory that contains runs
+    /// Runs before the change: a run directory, a directory that contains runs, or a scorecard
     a: PathBuf,
     /// Runs after the change
     b: PathBuf,
@@ -71,7 +73,22 @@ pub(crate) fn main(args: &Args) -> Ended {
         let hint = did_you_mean(unknown, known());
         return fail(Exit::Usage, format!("unknown metric `{unknown}`; {hint}"));
     }
-    let ((a, exit_a), (mut b, exit_b)) = (readings(&args.a)?, readings(&args.b)?);
+    let dirs = [&args.a, &args.b].map(|path| {
+        let is_card = [catalogue::JSON_FILE, catalogue::HTML_FILE]
+            .iter()
+            .any(|it| path.ends_with(it));
+        if is_card {
+            path.with_file_name(".")
+        } else {
+            path.clone()
+        }
+    });
+    if !args.mitigation
+        && let (Some(a), Some(b)) = (catalogue::read(&dirs[0])?, catalogue::read(&dirs[1])?)
+    {
+        return scorecards(args, &dirs, &a, &b);
+    }
+    let ((a, exit_a), (mut b, exit_b)) = (readings(&dirs[0])?, readings(&dirs[1])?);
     if args.mitigation {
         b = b.relabel_as(&a).or_exit(Exit::Usage)?;
     }
@@ -106,15 +123,64 @@ pub(crate) fn main(args: &Args) -> Ended {
     Ok(Exit::worst(worse.into_iter().chain([exit_a, exit_b])))
 }
 
+/// Compares verdicts and loss, and the times too if the outages were repeated.
+fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) -> Ended {
+    let outages = a.compare(b);
+    let mut exits = Vec::from_iter(outages.iter().filter_map(|it| match it.change {
+        OutageChange::Worse => Some(Exit::Budget),
+        OutageChange::Unknown => Some(Exit::Inconclusive),
+        OutageChange::Better | OutageChange::Same => None,
+    }));
+    let mut read = |dir: &Path, card: &Scorecard| -> Ended<Readings> {
+        let runs = card
+            .rows
+            .iter()
+            .filter_map(|it| Some((dir.join(&it.run.as_ref()?.dir), Some(it.outage.clone()))));
+        let (readings, exit) = readings_of(runs)?;
+        exits.push(exit);
+        Ok(readings)
+    };
+    let is_repeated = |card: &Scorecard| card.rows.windows(2).any(|it| it[0].outage == it[1].outage);
+    let times = match !args.metrics.is_empty() || (is_repeated(a) && is_repeated(b)) {
+        true => Some(report::compare(&read(&dirs[0], a)?, &read(&dirs[1], b)?, &args.metrics)),
+        false => None,
+    };
+    let is_worse = exits.contains(&Exit::Budget) || times.as_ref().is_some_and(|it| it.is_worse());
+    match args.format {
+        Format::Human => out(&format!(
+            "A  {}, {}\nB  {}, {}\n\n{}\n{}",
+            args.a.display(),
+            a.system,
+            args.b.display(),
+            b.system,
+            OutageComparison::table(&outages),
+            times.map_or(
+                "  `change` covers verdicts and loss; to test the times too, run both with --repeat\n".to_owned(),
+                |it| it.table()
+            ),
+        )),
+        Format::Json => out_json(
+            &serde_json::json!({ "worse": is_worse, "outages": outages, "times": times.map(|it| it.document()) }),
+        ),
+    }
+    Ok(if is_worse { Exit::Budget } else { Exit::worst(exits) })
+}
+
 /// Analyzes every run at or below `dir` again, so that a change in the analysis does not show up as a change in the
 /// system. A truncated history is left out, because it may end before its outage does; the exit code then says so.
 fn readings(dir: &Path) -> Ended<(Readings, Exit)> {
+    readings_of(find_runs(dir).or_exit(Exit::Usage)?.into_iter().map(|run| (run, None)))
+}
+
+/// Like [`readings`], for run directories that may each have another name for their scenario.
+fn readings_of(runs: impl Iterator<Item = (PathBuf, Option<String>)>) -> Ended<(Readings, Exit)> {
     let (mut readings, mut exits) = (Readings::default(), Vec::new());
-    for run in find_runs(dir).or_exit(Exit::Usage)? {
+    for (run, name) in runs {
         let analysis = report::analyze(&run).or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
         exits.push(exit_for_truncation(&run, analysis.torn.as_deref()));
-        let result = analysis.torn.is_none().then(|| report::RunResult::of(&analysis));
-        readings.add_run(result.as_ref());
+        let mut result = report::RunResult::of(&analysis);
+        result.scenario = name.unwrap_or(result.scenario);
+        readings.add_run(analysis.torn.is_none().then_some(&result));
     }
     Ok((readings, Exit::worst(exits)))
 }

@@ -6,6 +6,7 @@
 
 mod agent;
 mod batch;
+mod catalogue;
 mod check;
 mod compare;
 mod completions;

@@ -23,6 +23,8 @@ use tonic_types::StatusExt as _;
 
 use crate::{
     batch::{self, Job},
+    catalogue::{self, Catalogue},
+    error::fail,
     github, grpc, kubernetes, metrics,
     output::{Format, note, out, out_json, plan_changes},
     runtime::{self, Signals},
@@ -37,6 +39,7 @@ Examples:
   firedrill run leader-kill --seed 7        look up the scenario by name in scenarios/ and override its seed
   firedrill run whatsapp-2014-vlan --system nats
                                             replay the outage's timeline on a NATS cluster
+  firedrill run outages --system nats       replay every documented outage, and write a scorecard
   firedrill run meta-2021-backbone --backend sim --profile documented
                                             simulate the outage at its real length of six hours
   firedrill run leader-kill --repeat 100 --fail-fast
@@ -73,7 +76,7 @@ const ATTEMPTS_MAX: u32 = 100;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Scenario files, or names of scenarios in scenarios/
+    /// Scenario files, or names of scenarios in scenarios/; or `outages` for all portable outages
     #[arg(required = true)]
     scenarios: Vec<String>,
     /// Backend that runs the nodes; see `firedrill list backends`
@@ -160,6 +163,7 @@ impl Args {
 struct Batch {
     jobs: Vec<Job>,
     batch_dir: Option<PathBuf>,
+    catalogue: Option<Catalogue>,
 }
 
 pub(crate) fn main(args: &Args) -> Exit {
@@ -176,17 +180,34 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
         return Err(Exit::Usage);
     }
     let (mut jobs, mut sources) = (Vec::new(), Vec::new());
-    for name in &args.scenarios {
+    // A remote controller checks its own capabilities.
+    let is_local = args.controller.is_none() && !args.is_in_cluster();
+    let catalogue = match (args.scenarios.iter().any(|it| it == catalogue::NAME), &args.system) {
+        (false, _) => None,
+        (true, Some(system)) if args.scenarios.len() == 1 && args.controller.is_none() => {
+            Some(Catalogue::select(system, &args.backend, is_local)?)
+        }
+        (true, _) => {
+            let usage =
+                "`outages` needs --system, such as `--system chat`, and takes neither other scenarios nor --controller";
+            return fail(Exit::Usage, usage);
+        }
+    };
+    let load = |name: &String| {
         let path = scenarios::find(name).unwrap_or_else(|| name.into());
-        let loaded = scenarios::load_variant(&path, &args.profile, args.system.as_deref())?;
+        scenarios::load_variant(&path, &args.profile, args.system.as_deref())
+    };
+    let all: Vec<LoadedScenario> = match &catalogue {
+        Some(catalogue) => catalogue.runnable.iter().map(|it| it.1.clone()).collect(),
+        None => args.scenarios.iter().map(load).collect::<Result<_, _>>()?,
+    };
+    for loaded in all {
         let first = plan::plan(&loaded, args.seed, &args.backend).map_err(|error| {
-            note(&format!("{}: {error}", path.display()));
+            note(&format!("{}: {error}", loaded.path));
             error.exit()
         })?;
-        // A remote controller checks its own capabilities.
-        let is_local = args.controller.is_none() && !args.is_in_cluster();
         if let Some(missing) = is_local.then(|| plan::missing(&first)).flatten() {
-            note(&format!("{}: {missing}", path.display()));
+            note(&format!("{}: {missing}", loaded.path));
             return Err(Exit::Capability);
         }
         for offset in 0..u64::from(args.repeat.unwrap_or(first.repeat)) {
@@ -201,7 +222,7 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
         ));
         return Err(Exit::Usage);
     }
-    let batch_dir = batch::assign_dirs(&mut jobs, args.out.as_deref()).map_err(|error| {
+    let batch_dir = batch::assign_dirs(&mut jobs, args.out.as_deref(), catalogue.is_some()).map_err(|error| {
         note(&error);
         Exit::Internal
     })?;
@@ -241,7 +262,11 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
         ));
         return Err(Exit::Usage);
     }
-    Ok(Batch { jobs, batch_dir })
+    Ok(Batch {
+        jobs,
+        batch_dir,
+        catalogue,
+    })
 }
 
 /// Why a finished run cannot be reused.
@@ -306,7 +331,14 @@ fn job(loaded: &LoadedScenario, scenario: &str, seed: u64) -> Job {
     }
 }
 
-async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
+async fn run_all(
+    args: &Args,
+    Batch {
+        jobs,
+        batch_dir,
+        catalogue,
+    }: Batch,
+) -> Exit {
     // One listener for the whole batch, so that a signal between two runs also stops it.
     let mut signals = match Signals::listen() {
         Ok(signals) => signals,
@@ -326,10 +358,10 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
             return error.exit();
         }
     };
-    let several = jobs.len() > 1;
+    let several = batch_dir.is_some();
     let mut done = Vec::new();
     let mut stopped = None;
-    for job in jobs {
+    for (number, job) in (1..).zip(jobs.iter().cloned()) {
         if args.fail_fast && done.iter().any(|it: &batch::Outcome| it.exit == Exit::Violation) {
             let why = "stopped after the first run with a violation, as --fail-fast asks";
             note(&format!("\n{why}"));
@@ -349,7 +381,12 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
             continue;
         }
         if several && args.format == Format::Human {
-            note(&format!("\n{} seed {}", job.scenario, job.seed));
+            note(&format!(
+                "\n{} seed {} ({number} of {})",
+                job.scenario,
+                job.seed,
+                jobs.len()
+            ));
         }
         let (dir, ended) = match run_job(args, &mut connection, &job, &mut signals, args.format != Format::Human).await
         {
@@ -374,13 +411,29 @@ async fn run_all(args: &Args, Batch { jobs, batch_dir }: Batch) -> Exit {
         embedded.shut_down().await;
     }
     let (exit, why) = stopped.unzip();
-    let exit = Exit::worst(done.iter().map(|outcome| outcome.exit).chain(exit));
-    let summary = batch::summary(&done, exit, why.as_deref());
+    let card = catalogue
+        .zip(batch_dir.as_deref())
+        .map(|(it, dir)| it.write(&jobs, &done, dir));
+    let gaps = card
+        .as_ref()
+        .and_then(|it| it.as_ref().map_or_else(|exit| Some(*exit), catalogue::exit_for_gaps));
+    let exit = match Exit::worst(done.iter().map(|outcome| outcome.exit).chain(exit)) {
+        Exit::Pass => gaps.unwrap_or(Exit::Pass),
+        exit => exit,
+    };
+    let mut summary = batch::summary(&done, exit, why.as_deref());
     let written = batch_dir
         .as_deref()
         .map_or(Ok(()), |batch_dir| batch::write(&summary, batch_dir));
-    if several {
-        note(&batch::table(&done, exit));
+    match (card, &batch_dir) {
+        (Some(Ok(card)), _) if args.format == Format::Json => summary["scorecard"] = serde_json::json!(card),
+        (Some(Ok(card)), Some(dir)) => out(&format!(
+            "\n{}\n{}\n",
+            card.table(),
+            dir.join(catalogue::HTML_FILE).display()
+        )),
+        (_, Some(_)) => note(&batch::table(&done, exit)),
+        (_, None) => {}
     }
     if args.format == Format::Json {
         out_json(&batch::document(&done, summary, several));

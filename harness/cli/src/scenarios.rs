@@ -36,6 +36,12 @@ pub(crate) fn built_in() -> Vec<PathBuf> {
         .collect()
 }
 
+/// Returns the paths of the built-in scenarios in the directory `group`.
+pub(crate) fn built_in_group(group: &str) -> impl Iterator<Item = PathBuf> {
+    let dir = format!("{BUILT_IN_PREFIX}{group}");
+    built_in().into_iter().filter(move |path| path.starts_with(&dir))
+}
+
 /// Resolves `name` as a path, then as the name of a scenario under [`DEFAULT_DIR`], then as that of a built-in one.
 pub(crate) fn find(name: &str) -> Option<PathBuf> {
     let path = Path::new(name);

@@ -43,7 +43,7 @@ fn errors_point_into_the_scenario_file() {
 
 #[test]
 fn new_scenario_of_each_preset_says_how_to_install_its_server() {
-    for preset in Preset::all() {
+    for preset in Preset::all().iter().filter(|it| it.name != "chat") {
         let bench = Bench::new();
         let run = |args: &[&str]| bench.firedrill(args).env("PATH", bench.path("")).output().unwrap();
         // Presets may start their server through a shell.
@@ -100,46 +100,76 @@ fn replay_uses_the_first_timeline_that_fits_the_system() {
 }
 
 #[test]
-fn outages_plan_on_every_preset_or_name_the_missing_key() {
+fn outages_plan_on_every_preset_that_has_their_mechanism() {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios/outages");
     let outages = scenario::files(&directory).unwrap().into_iter();
     let outages = outages.map(|path| scenario::load(&path).unwrap());
     let (mut planned, mut refused) = (0, Vec::new());
     for outage in outages.filter(|outage| outage.scenario.portable.is_some()) {
         for preset in Preset::all() {
-            if preset.name == "mosquitto" && outage.scenario.name.as_str() == "whatsapp-2014-migration" {
-                // It needs a second node.
-                let planned = outage
-                    .on_system(preset.name)
-                    .ok()
-                    .map(|it| plan::plan(&it, None, "process"));
-                assert!(!matches!(planned, Some(Ok(_))), "{}", outage.path);
-                refused.push(preset.name);
-                continue;
-            }
-            match outage.on_system(preset.name) {
-                Ok(replay) => {
-                    let table = plan::table(&plan::plan(&replay, None, "process").unwrap());
+            match outage
+                .on_system(preset.name)
+                .ok()
+                .and_then(|it| plan::plan(&it, None, "process").ok())
+            {
+                Some(replay) => {
+                    let table = plan::table(&replay);
                     assert!(
                         table.contains("not carried over") && !table.contains("$spare"),
                         "{table}"
                     );
                     planned += 1;
                 }
-                Err(error) => {
-                    assert!(error.to_string().contains("`system.operations.add_member`"), "{error}");
-                    refused.push(preset.name);
-                }
+                None => refused.push(format!("{} {}", outage.scenario.name, preset.name)),
             }
         }
     }
-    assert_eq!(planned + refused.len(), 5 * Preset::all().len());
-    assert!(
-        refused
-            .iter()
-            .all(|name| ["mongodb", "mosquitto", "patroni", "postgres", "valkey"].contains(name)),
-        "{refused:?}"
+    assert_eq!(planned + refused.len(), 13 * Preset::all().len());
+    // A single broker has no peers to lose.
+    refused.retain(|it| !it.ends_with("mosquitto"));
+    let leaderless = ["ejabberd", "rabbitmq-mqtt"].map(|it| format!("matrix-2025-wrong-wipe {it}"));
+    let fixed_size = ["mongodb", "patroni", "postgres", "valkey"].map(|it| format!("telegram-2014-surge {it}"));
+    assert_eq!(refused, [&leaderless[..], &fixed_size].concat());
+}
+
+#[test]
+fn scorecard_shows_failures_and_outages_that_do_not_apply() {
+    let bench = Bench::new();
+    let system = "system: { preset: chat, nodes: 1, zones: [a], shards: 1, replicas: 1, inject_bug: corrupt }
+load: [{ send: { users: 4 }, rate: 20/s }]";
+    bench.write("ours.yaml", system);
+    let run = [
+        "run",
+        "outages",
+        "--system",
+        "ours.yaml",
+        "--backend",
+        "sim",
+        "--fail-fast",
+        "--out",
+        "b",
+    ];
+    assert_output(
+        &bench.output(&run),
+        7,
+        &["FAIL: 1", "does not apply", "not run", "b/scorecard.html"],
     );
+    let card = bench.json("b/scorecard.json");
+    assert_eq!(card["rows"].as_array().unwrap().len(), 13);
+    assert!(
+        bench
+            .path("b")
+            .join(card["rows"][0]["run"]["dir"].as_str().unwrap())
+            .join("report.html")
+            .exists()
+    );
+
+    bench.write("a/scorecard.json", card.to_string().replace("\"fail\"", "\"pass\""));
+    assert_output(&bench.output(&["compare", "a", "b/scorecard.json"]), 6, &["worse"]);
+    assert_output(&bench.output(&["compare", "b", "a"]), 5, &["better", "unknown"]);
+    bench.write("ours.yaml", system.replace("shards", "shard"));
+    assert_output(&bench.output(&run), 3, &["ours.yaml:1:"]);
+    assert_output(&bench.output(&["run", "outages"]), 2, &["--system"]);
 }
 
 #[test]

@@ -157,6 +157,11 @@ fn generated_files_are_up_to_date() {
     }
 }
 
+/// Returns whether an outage fits on a screen. It then models a mechanism on a preset, and not a service to scale.
+fn is_short(outage: &LoadedScenario) -> bool {
+    outage.text.contains("preset: chat") && outage.text.lines().count() <= 40
+}
+
 /// Keeps a story short enough to be read before a run.
 const STORY_LINES_MAX: usize = 5;
 
@@ -168,6 +173,16 @@ fn every_outage_describes_its_incident() {
         .filter(|(_, loaded)| loaded.scenario.incident.is_some());
     for (path, loaded) in of("outages").into_iter().chain(mitigations) {
         let scenario = &loaded.scenario;
+        let has_links = scenario.incident.as_ref().is_some_and(|event| !event.links.is_empty());
+        assert!(has_links, "{path} needs `incident.links`");
+        if is_short(&loaded) {
+            let omissions = scenario.scope.as_ref().map(|it| it.not_covered.len());
+            assert!(
+                scenario.portable.is_some() && omissions > Some(0),
+                "{path} needs `portable` and `scope.not_covered`"
+            );
+            continue;
+        }
         let story = scenario.background.as_deref().unwrap_or_default().trim();
         assert!(
             (1..=STORY_LINES_MAX).contains(&story.lines().count()),
@@ -177,17 +192,16 @@ fn every_outage_describes_its_incident() {
             scenario.profiles.contains_key("documented") || !path.starts_with("outages/"),
             "{path} needs a `documented` profile with the real duration"
         );
-        let documented = scenario.incident.as_ref();
-        assert!(
-            documented.is_some_and(|event| !event.links.is_empty()),
-            "{path} needs `incident.links`"
-        );
     }
 }
 
 #[test]
 fn outage_scenarios_limit_generator_lag() {
-    for (path, loaded) in of("outages").into_iter().chain(of("mitigations")) {
+    for (path, loaded) in of("outages")
+        .into_iter()
+        .chain(of("mitigations"))
+        .filter(|it| !is_short(&it.1))
+    {
         let lag = loaded.scenario.validity.lag_p99;
         assert!(lag.as_millis() <= 5, "{path} allows a generator lag of {lag}");
     }

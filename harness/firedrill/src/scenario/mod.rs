@@ -50,7 +50,7 @@ pub use names::UnknownName;
 pub use nodes::{NODES_MAX, Nodes};
 pub(crate) use parser::options as yaml_limits;
 pub use parser::{BYTES_MAX, LoadedScenario};
-pub use portable::OnSystemError;
+pub use portable::{OnSystemError, system_alone};
 pub(crate) use preset::preset_file;
 pub use preset::{Preset, load_preset};
 pub(crate) use reader::read_with;

@@ -147,6 +147,9 @@ pub struct PortableEntry {
     pub description: String,
     /// The parts of the original mechanism that the replay lacks. `firedrill plan` prints them.
     pub not_carried_over: Vec<String>,
+    /// The fewest nodes on which the mechanism exists, without spares. Defaults to 1.
+    #[serde(default = "once")]
+    pub min_nodes: u32,
     /// Overrides the system's `settle`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settle: Option<Settle>,
@@ -158,7 +161,7 @@ pub struct PortableEntry {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TimelineEntry {
-    /// The keys that the system must have, such as `system.releases.bad`.
+    /// The keys that the system must have, such as `system.releases.bad`. `system.kind=messaging` also requires a value.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs: Vec<String>,
     /// What this timeline omits or substitutes, in addition to the section's list.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{
     error::ScenarioError,
     layers::{Source, keep_spelling, merge, read_merged},
-    model::{PortableEntry, TimelineEntry},
+    model::{PortableEntry, TimelineEntry, VERSION},
     parser::{LoadedScenario, read_text, untyped},
     paths::value_at,
     preset::{self, Preset},
@@ -75,12 +75,22 @@ impl LoadedScenario {
         });
         let sources: Vec<Source<'_>> = std::iter::once(own).chain(other).collect();
         let read = |value: &Value| read_merged(&self.path, value, Driver::Steps, &sources);
-        if self.scenario.portable.is_some() {
+        if let Some(PortableEntry { min_nodes, .. }) = self.scenario.portable {
             let mut steps = std::mem::replace(&mut merged["steps"], json!([]));
-            let system = read(&merged)?.scenario.system;
-            let admin = system.map(|system| system.admin_spec()).unwrap_or_default();
+            let mut bare = merged.clone();
+            merge(&mut bare, &json!({ "expect": null }));
+            let entry = read(&bare)?.scenario.system;
+            let spares = entry.as_ref().map(|it| it.spare_names()).unwrap_or_default();
+            let nodes = entry.as_ref().map_or(0, |it| it.topology().nodes.len()) - spares.len();
+            if nodes < min_nodes as usize {
+                let name = &self.scenario.name;
+                return Err(OnSystemError::Unsupported(format!(
+                    "{name} needs {min_nodes} nodes, but {system} has {nodes}"
+                )));
+            }
+            let admin = entry.map(|it| it.admin_spec()).unwrap_or_default();
             substitute(&mut steps, "$release", admin.first_release());
-            if let Some(spare) = admin.spares.first() {
+            if let Some(spare) = spares.first() {
                 substitute(&mut steps, "$spare", spare);
             }
             merged["steps"] = steps;
@@ -97,15 +107,27 @@ impl LoadedScenario {
         system: &str,
     ) -> Result<(usize, Value), OnSystemError> {
         let missing = |timeline: &TimelineEntry| {
-            let missing = timeline.needs.iter().filter(|key| value_at(sections, key).is_none());
+            let missing = timeline.needs.iter().filter(|key| !meets(sections, key));
             missing.map(|key| format!("`{key}`")).collect::<Vec<_>>().join(" and ")
         };
         let mut timelines = portable.timelines.iter().enumerate();
         let Some((index, timeline)) = timelines.find(|(_, timeline)| missing(timeline).is_empty()) else {
+            // Another system cannot take the kind that a timeline was written for.
+            let general = portable
+                .timelines
+                .iter()
+                .filter(|it| !it.needs.iter().any(|it| it.starts_with("system.kind=")));
+            let mut wanted = Vec::from_iter(general.map(missing));
+            if wanted.is_empty() {
+                wanted.extend(portable.timelines.iter().map(missing));
+            }
+            let alternatives = wanted.clone();
+            wanted.retain(|it| !alternatives.iter().any(|less| less != it && it.contains(less)));
+            wanted.dedup();
             return Err(OnSystemError::Unsupported(format!(
                 "{} needs {}, which {system} does not define; see docs/outages.md",
                 self.scenario.name,
-                Vec::from_iter(portable.timelines.iter().map(missing)).join(" or ")
+                wanted.join(" or ")
             )));
         };
         let mut replay = json!({
@@ -125,6 +147,33 @@ impl LoadedScenario {
         }
         Ok((index, replay))
     }
+}
+
+/// Returns whether `sections` has the key in `need`, with the value that follows any `=`.
+fn meets(sections: &Value, need: &str) -> bool {
+    match need.split_once('=') {
+        Some((key, value)) => value_at(sections, key).is_some_and(|it| it == value),
+        None => value_at(sections, need).is_some(),
+    }
+}
+
+/// Returns a scenario without steps for what `--system` names.
+///
+/// # Errors
+/// Fails if there is no such system, or if it is invalid or has no load.
+pub fn system_alone(system: &str) -> Result<LoadedScenario, ScenarioError> {
+    let (mut merged, text) = system_sections(system)?;
+    // Its budgets may refer to steps.
+    merge(
+        &mut merged,
+        &json!({ "version": VERSION, "name": "alone", "description": "No faults.", "expect": null }),
+    );
+    let source = text.as_deref().map(|text| Source {
+        path: system,
+        text,
+        prefix: &[],
+    });
+    read_merged(system, &merged, Driver::Steps, source.as_slice())
 }
 
 /// Returns the scenario sections that `system` provides, and its text if it is a file.

@@ -19,7 +19,7 @@ use crate::{
 };
 
 const TEMPLATE: &str = include_str!("page.html.jinja");
-const STYLE: &str = include_str!("style.css");
+pub(crate) const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = concat!(include_str!("charts.js"), include_str!("page.js"));
 
 /// Renders report.html.

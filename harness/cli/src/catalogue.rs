@@ -1,0 +1,150 @@
+//! `firedrill run outages`: selects the documented outages that apply to a system, and writes its scorecard.
+
+use std::{fs, path::Path};
+
+use firedrill::{
+    plan,
+    scenario::{self, LoadedScenario, OnSystemError},
+};
+use firedrill_core::base::Exit;
+use firedrill_report::{OutageVerdict, Scorecard, ScorecardRow};
+
+use crate::{
+    batch::{Job, Outcome},
+    error::{Ended, OrExit as _, fail},
+    output::{colour, note},
+    scenarios,
+};
+
+/// What stands for the catalogue on the command line, and its directory among the built-in scenarios.
+pub(crate) const NAME: &str = "outages";
+pub(crate) const JSON_FILE: &str = "scorecard.json";
+pub(crate) const HTML_FILE: &str = "scorecard.html";
+
+/// The portable outages on one system.
+pub(crate) struct Catalogue {
+    system: String,
+    /// Each outage's name and its replay.
+    pub(crate) runnable: Vec<(String, LoadedScenario)>,
+    skipped: Vec<ScorecardRow>,
+}
+
+impl Catalogue {
+    /// With `is_local`, this host must be able to run each outage. Fails if none can run.
+    pub(crate) fn select(system: &str, backend: &str, is_local: bool) -> Ended<Self> {
+        // An error in the system itself must not look like outages that do not apply.
+        let alone = scenario::system_alone(system).or_else(|error| fail(Exit::Invalid, error.render(colour())))?;
+        plan::plan(&alone, None, backend).or_else(|error| fail(error.exit(), format!("{system}: {error}")))?;
+        let (mut runnable, mut skipped) = (Vec::new(), Vec::new());
+        for path in scenarios::built_in_group(NAME) {
+            let outage = scenarios::load(&path).or_exit(Exit::Internal)?;
+            if outage.scenario.portable.is_none() {
+                continue;
+            }
+            let name = outage.scenario.name.as_str();
+            match replay(&outage, system, backend, is_local) {
+                Ok(replay) => runnable.push((name.to_owned(), replay)),
+                Err((verdict, reason)) => {
+                    note(&format!("skipping {name}: {reason}"));
+                    skipped.push(ScorecardRow::without_run(name, verdict, reason));
+                }
+            }
+        }
+        if runnable.is_empty() {
+            return fail(Exit::Capability, format!("no outage can run on {system}"));
+        }
+        Ok(Self {
+            system: system.to_owned(),
+            runnable,
+            skipped,
+        })
+    }
+
+    /// Writes the scorecard into `dir`. `done` holds the outcomes of the first `jobs`.
+    pub(crate) fn write(&self, jobs: &[Job], done: &[Outcome], dir: &Path) -> Ended<Scorecard> {
+        let mut rows = self.skipped.clone();
+        for (outage, replay) in &self.runnable {
+            let own = jobs
+                .iter()
+                .enumerate()
+                .filter(|it| it.1.scenario == replay.scenario.name.as_str());
+            rows.extend(own.map(|(index, _)| row(outage, done.get(index), dir)));
+        }
+        rows.sort_by(|a, b| a.outage.cmp(&b.outage));
+        let card = Scorecard {
+            system: self.system.clone(),
+            rows,
+        };
+        let json = serde_json::to_string_pretty(&card).or_exit(Exit::Internal)?;
+        for (name, text) in [(JSON_FILE, json), (HTML_FILE, card.html().or_exit(Exit::Internal)?)] {
+            let file = dir.join(name);
+            let written = fs::create_dir_all(dir).and_then(|()| fs::write(&file, text));
+            written.or_fail_to(format!("write {}", file.display()), Exit::Internal)?;
+        }
+        Ok(card)
+    }
+}
+
+/// Returns the exit code for an outage that applies but has no verdict, if there is one.
+pub(crate) fn exit_for_gaps(card: &Scorecard) -> Option<Exit> {
+    let has_gap = |row: &ScorecardRow| matches!(row.verdict, OutageVerdict::NotRun | OutageVerdict::Inconclusive);
+    card.rows.iter().any(has_gap).then_some(Exit::Inconclusive)
+}
+
+/// Reads the scorecard in `dir`, if it has one.
+pub(crate) fn read(dir: &Path) -> Ended<Option<Scorecard>> {
+    let file = dir.join(JSON_FILE);
+    let parsed = file
+        .exists()
+        .then(|| fs::read(&file).and_then(|it| Ok(serde_json::from_slice(&it)?)));
+    parsed
+        .transpose()
+        .or_fail_to(format!("read {}", file.display()), Exit::Usage)
+}
+
+fn replay(
+    outage: &LoadedScenario,
+    system: &str,
+    backend: &str,
+    is_local: bool,
+) -> Result<LoadedScenario, (OutageVerdict, String)> {
+    let replay = outage.on_system(system).map_err(|error| match error {
+        OnSystemError::Unsupported(reason) => (OutageVerdict::NotApplicable, reason),
+        // The steps do not fit the system, for example its number of nodes.
+        OnSystemError::Invalid(error) if error.path == outage.path => (
+            OutageVerdict::NotApplicable,
+            error.problems.first().map(|it| it.message.clone()).unwrap_or_default(),
+        ),
+        OnSystemError::Invalid(error) => (OutageVerdict::NotRun, error.to_string()),
+    })?;
+    let plan = plan::plan(&replay, None, backend).map_err(|error| {
+        let fits_elsewhere = firedrill_backend::ALL
+            .iter()
+            .any(|it| plan::plan(&replay, None, it.name).is_ok());
+        (
+            if fits_elsewhere {
+                OutageVerdict::NotRun
+            } else {
+                OutageVerdict::NotApplicable
+            },
+            error.to_string(),
+        )
+    })?;
+    let missing = is_local.then(|| plan::missing(&plan)).flatten();
+    missing.map_or(Ok(replay), |missing| Err((OutageVerdict::NotRun, missing)))
+}
+
+fn row(outage: &str, outcome: Option<&Outcome>, batch_dir: &Path) -> ScorecardRow {
+    let Some(Outcome { job, dir, exit, .. }) = outcome else {
+        return ScorecardRow::without_run(outage, OutageVerdict::NotRun, "the batch ended early".to_owned());
+    };
+    let relative = job
+        .dir
+        .as_deref()
+        .and_then(|it| it.strip_prefix(batch_dir).ok())
+        .unwrap_or(dir);
+    match firedrill_report::analyze(dir) {
+        Ok(analysis) => ScorecardRow::of(outage, relative.display().to_string(), *exit, &analysis),
+        Err(error) => ScorecardRow::without_run(outage, OutageVerdict::Inconclusive, error.to_string()),
+    }
+}
