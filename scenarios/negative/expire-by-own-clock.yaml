@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=../scenario.schema.json
 version: 2
 name: expire-by-own-clock
-description: Must fail. A leader whose clock is a day ahead deletes messages and stories early.
+description: Must fail. A leader whose clock is a day ahead deletes messages and stories early. Those that it accepts meanwhile last too long.
 system: { kind: messaging, nodes: 3, shards: 1, inject_bug: expire-by-own-clock }
 load:
   - { send: { users: 10 }, rate: 20/s, probe: 10/s, retry: &retry { attempts: 8, base: 50ms, cap: 1s } }
@@ -13,4 +13,4 @@ steps:
   - { at: 0s, clock_skew: { target: leader, offset: +24h }, heal_after: 3s }
 expect:
   exit: 7
-  violates: [self-destruct, story-lifetime]
+  violates: [early-expiry, late-expiry]

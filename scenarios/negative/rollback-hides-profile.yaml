@@ -10,7 +10,7 @@ load:
 steady_state:
   require: ["send.success >= 99%", "send.p99 < 1s", "pin.success >= 99%", "pin.p99 < 1s", "story.success >= 99%", "story.p99 < 1s", "deliver.p99 < 1s"]
 steps:
-  - { at: 0s, rollback: { to: "1", gate: none } }
+  - { at: 2s, rollback: { to: "1", gate: none } }
 expect:
   exit: 7
-  violates: [pin-convergence, story-lifetime]
+  violates: [pin-convergence, early-expiry]

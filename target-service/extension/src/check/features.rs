@@ -21,54 +21,54 @@ pub(crate) const EXPIRY_TOLERANCE: Duration = Duration::from_millis(500);
 /// A restore stops the nodes within this time.
 const RESTORE_STOP: Duration = Duration::from_secs(1);
 
-/// A check on the events of one class of load.
+/// A check on the events of some classes of load.
 pub(crate) struct FeatureCheck {
     name: &'static str,
     description: &'static str,
-    class: Class,
+    classes: &'static [Class],
     rule: fn(&Evidence<'_>, &mut CheckAccumulator),
 }
 
 register_checker!(FeatureCheck {
-    name: "self-destruct",
-    description: "a self-destructing message is readable until it expires, and never afterwards",
-    class: class::SELF_DESTRUCT,
-    rule: items,
+    name: "early-expiry",
+    description: "a self-destructing message or a story is readable, unchanged, until it expires",
+    classes: &[class::SELF_DESTRUCT, class::STORY],
+    rule: while_alive,
 });
 register_checker!(FeatureCheck {
-    name: "story-lifetime",
-    description: "every device sees an acknowledged story for 24 hours, and never afterwards",
-    class: class::STORY,
-    rule: items,
+    name: "late-expiry",
+    description: "a self-destructing message or a story is never readable after it has expired",
+    classes: &[class::SELF_DESTRUCT, class::STORY],
+    rule: after_expiry,
 });
 register_checker!(FeatureCheck {
     name: "file-integrity",
     description: "an acknowledged file can be downloaded, with the hash that it was uploaded with",
-    class: class::FILE,
-    rule: items,
+    classes: &[class::FILE],
+    rule: while_alive,
 });
 register_checker!(FeatureCheck {
     name: "decryption",
     description: "an acknowledged encrypted message decrypts to what was sent",
-    class: class::ENCRYPTED,
-    rule: items,
+    classes: &[class::ENCRYPTED],
+    rule: while_alive,
 });
 register_checker!(FeatureCheck {
     name: "key-reuse",
     description: "no one-time key is issued twice, not even after a restore",
-    class: class::ENCRYPTED,
+    classes: &[class::ENCRYPTED],
     rule: keys,
 });
 register_checker!(FeatureCheck {
     name: "plaintext-leak",
     description: "no plaintext of an encrypted message is on the wire, or in a disk, backup or log",
-    class: class::ENCRYPTED,
+    classes: &[class::ENCRYPTED],
     rule: canary,
 });
 register_checker!(FeatureCheck {
     name: "pin-convergence",
     description: "a user's devices see one sequence of pinned chats, which never goes back",
-    class: class::PIN,
+    classes: &[class::PIN],
     rule: pins,
 });
 
@@ -98,13 +98,14 @@ impl Checker for FeatureCheck {
     }
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        let class = self.class.name();
-        let mut events = Vec::from_iter(system.events::<FeatureEvent>().filter(|it| it.class == class));
+        let names = Vec::from_iter(self.classes.iter().map(|it| it.name()));
+        let class = names.join("` or `");
+        let mut events = Vec::from_iter(system.events::<FeatureEvent>().filter(|it| names.contains(&&*it.class)));
         let loads = history
             .plan()
             .loads
             .iter()
-            .filter(|it| it.class == self.class && it.system == system.name)
+            .filter(|it| self.classes.contains(&it.class) && it.system == system.name)
             .count();
         if loads == 0 && events.is_empty() {
             return tally.if_not_exercised(&format!("there is no `{class}` load"));
@@ -143,51 +144,82 @@ struct Item<'a> {
     was_read: bool,
 }
 
+/// The part of an item's life that a read tests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Age {
+    Alive,
+    Expired,
+}
+
 impl Item<'_> {
-    /// Returns what is wrong with a read. The lifetime began between the first offer and the acknowledgement.
-    fn judge(&mut self, read: &FeatureEvent, hash: Option<u64>, evidence: &Evidence<'_>) -> Option<String> {
+    /// Returns what a read tests, if anything, and what is wrong with it. The lifetime began between the first offer and
+    /// the acknowledgement.
+    fn judge(
+        &mut self,
+        read: &FeatureEvent,
+        hash: Option<u64>,
+        evidence: &Evidence<'_>,
+    ) -> Option<(Age, Option<String>)> {
         let ack = self.acknowledged.filter(|it| it.at <= read.began)?;
         self.was_read = true;
+        if let Some(gone) = self.gone.filter(|it| *it < read.began) {
+            return Some((
+                Age::Expired,
+                hash.map(|_| format!("was gone ({}), but is back", timestamp(gone))),
+            ));
+        }
         let must_live = self
             .ttl
             .is_none_or(|ttl| read.at.plus(EXPIRY_TOLERANCE) < self.offered.plus(ttl));
-        let expired = self
+        let overdue = self
             .ttl
-            .map(|ttl| ack.at.plus(ttl))
-            .filter(|it| it.plus(EXPIRY_TOLERANCE) < read.began);
-        match (hash, expired, self.gone.filter(|it| *it < read.began)) {
-            (Some(hash), ..) if hash != self.hash => {
-                Some(format!("has the hash {hash:016x} instead of {:016x}", self.hash))
-            }
-            (Some(_), _, Some(gone)) => Some(format!("was gone ({}), but is back", timestamp(gone))),
-            (Some(_), Some(expired), _) => Some(format!(
-                "is readable {} ms after its expiry",
-                read.began.since(expired).as_millis()
-            )),
-            (Some(_), ..) => None,
-            (None, ..) if evidence.may_be_undone(ack, read) => None,
-            (None, ..) if must_live => {
+            .map(|ttl| read.began.since(ack.at.plus(ttl)))
+            .filter(|it| *it > EXPIRY_TOLERANCE);
+        Some(match (hash, overdue) {
+            (Some(_), Some(by)) => (
+                Age::Expired,
+                Some(format!("is readable {} ms after its expiry", by.as_millis())),
+            ),
+            (Some(hash), None) => (
+                Age::Alive,
+                (hash != self.hash).then(|| format!("has the hash {hash:016x} instead of {:016x}", self.hash)),
+            ),
+            (None, _) if evidence.may_be_undone(ack, read) => return None,
+            (None, _) if must_live => {
                 let lifetime = self
                     .ttl
                     .map(|it| format!(" to last {} s", it.as_secs()))
                     .unwrap_or_default();
-                Some(format!(
-                    "was acknowledged{lifetime} ({}), but is gone",
-                    timestamp(ack.at)
-                ))
+                (
+                    Age::Alive,
+                    Some(format!(
+                        "was acknowledged{lifetime} ({}), but is gone",
+                        timestamp(ack.at)
+                    )),
+                )
             }
-            (None, ..) => {
+            (None, _) => {
                 self.gone.get_or_insert(read.at);
-                None
+                (Age::Expired, None)
             }
-        }
+        })
     }
 }
 
-fn items(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
+fn while_alive(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
+    tally.if_not_exercised("nothing was read in its lifetime");
+    items(Age::Alive, evidence, tally);
+}
+
+fn after_expiry(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
+    tally.if_not_exercised("nothing expired during the run");
+    items(Age::Expired, evidence, tally);
+}
+
+fn items(age: Age, evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
     let mut items = BTreeMap::new();
     for &event in &evidence.events {
-        let (item, problem) = match &event.observed {
+        let (item, judged) = match &event.observed {
             &Observation::Offered { item, hash, ttl_ms } => {
                 let ttl = ttl_ms.map(Duration::from_millis);
                 items.entry(item).or_insert(Item {
@@ -208,10 +240,15 @@ fn items(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
             }
             Observation::Read { item, hash } => match items.get_mut(item) {
                 Some(known) => (item, known.judge(event, *hash, evidence)),
-                None => (item, hash.map(|_| "was never sent".to_owned())),
+                None => (item, hash.map(|_| (Age::Alive, Some("was never sent".to_owned())))),
             },
-            Observation::Undecryptable { item, error } => (item, Some(format!("does not decrypt: {error}"))),
+            Observation::Undecryptable { item, error } => {
+                (item, Some((Age::Alive, Some(format!("does not decrypt: {error}")))))
+            }
             _ => continue,
+        };
+        let Some((_, problem)) = judged.filter(|it| it.0 == age) else {
+            continue;
         };
         tally.add_assertions(1);
         if let Some(problem) = problem {

@@ -327,7 +327,9 @@ impl Replicas {
                     && rounds.is_some_and(|it| it.done),
                 compared: index,
                 digest,
-                failed: rounds.and_then(|it| it.failed.clone()).unwrap_or_default(),
+                failed: rounds
+                    .and_then(|it| it.failed.clone().or_else(|| shard.files.failure_at(operation.to)))
+                    .unwrap_or_default(),
             })
         })
         .collect()

@@ -18,8 +18,8 @@ const SPREAD_MS_MAX: u64 = 100;
 pub(crate) struct PeerClocks {
     config: Arc<NodeConfig>,
     clock: Clock,
-    /// Each peer's wall clock minus this node's monotonic clock. It stays valid when the peer is gone.
-    offsets_ms: BTreeMap<u64, u64>,
+    /// Each node's wall clock minus this node's monotonic clock, and when that was sampled.
+    offsets_ms: BTreeMap<u64, (u64, u64)>,
     next_sample_ms: u64,
 }
 
@@ -37,8 +37,20 @@ impl PeerClocks {
         u64::try_from(self.clock.now().as_millis()).unwrap_or(u64::MAX)
     }
 
+    /// A sample stays valid when its node is gone, but not beyond the next jump of any clock. Otherwise two clocks that
+    /// were wrong one after the other could form a majority.
+    fn record(&mut self, node: u64, offset_ms: u64) {
+        let now_ms = self.monotonic_ms();
+        let before = self.offsets_ms.insert(node, (offset_ms, now_ms));
+        if before.is_none_or(|it| it.0.abs_diff(offset_ms) > ROUND_TRIP_MS_MAX) {
+            self.offsets_ms
+                .retain(|_, it| now_ms - it.1 <= SAMPLE_EVERY_MS + ROUND_TRIP_MS_MAX);
+        }
+    }
+
     pub(crate) fn sample_if_due(&mut self, net: &mut Net) {
         let asked_ms = self.monotonic_ms();
+        self.record(self.config.node, self.clock.wall_ms().saturating_sub(asked_ms));
         if asked_ms < self.next_sample_ms {
             return;
         }
@@ -67,8 +79,7 @@ impl PeerClocks {
             );
         };
         if let Some(round_trip @ ..=ROUND_TRIP_MS_MAX) = self.monotonic_ms().checked_sub(sample.asked_ms) {
-            self.offsets_ms
-                .insert(from, wall_ms.saturating_sub(sample.asked_ms + round_trip / 2));
+            self.record(from, wall_ms.saturating_sub(sample.asked_ms + round_trip / 2));
         }
     }
 
@@ -77,10 +88,8 @@ impl PeerClocks {
         if self.config.inject_bug.has(InjectedBug::ExpireByOwnClock) {
             return Some(self.clock.wall_ms());
         }
-        let mut times = Vec::from_iter(voters.iter().filter_map(|node| match *node == self.config.node {
-            true => Some(self.clock.wall_ms()),
-            false => Some(self.offsets_ms.get(node)?.saturating_add(self.monotonic_ms())),
-        }));
+        let samples = voters.iter().filter_map(|node| self.offsets_ms.get(node));
+        let mut times = Vec::from_iter(samples.map(|it| it.0.saturating_add(self.monotonic_ms())));
         times.sort_unstable();
         let majority = times
             .windows(voters.len() / 2 + 1)

@@ -279,7 +279,10 @@ impl FileStore {
                     write.to.send(Ok(WriteFileResponse { next: all }))
                 }
                 // A file that may have been acknowledged is never deleted.
-                Some(why) if file.has_quorum(self.me, members, |it| it < all) => {
+                Some(why)
+                    if (file.copy.written < all || file.copy.failure.is_none())
+                        && file.has_quorum(self.me, members, |it| it < all) =>
+                {
                     let id = file.copy.manifest.id;
                     let message = format!(
                         "file {id} cannot be stored and is being deleted; free up space and send it again: {why}"
@@ -302,6 +305,15 @@ impl FileStore {
 
     pub(crate) fn refuse_writes(&mut self, refusal: &Refusal) {
         self.writes.drain(..).for_each(|it| it.to.refuse(refusal.clone()));
+    }
+
+    /// Returns why a move to `node` cannot finish, if it has no space.
+    pub(crate) fn failure_at(&self, node: u64) -> Option<String> {
+        let is_full = self
+            .files
+            .values()
+            .any(|file| file.peers.get(&node).is_some_and(|it| it.1));
+        is_full.then(|| format!("node {node} cannot store the shard's files: free up space on its disk"))
     }
 
     /// Returns whether `node` has every chunk that may have been acknowledged, so that it can replace a voter.

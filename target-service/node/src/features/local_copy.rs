@@ -15,8 +15,10 @@ const RESERVE_BYTES: u64 = 64 << 20;
 pub(super) struct LocalCopy {
     pub(super) manifest: FileManifest,
     name: String,
-    /// The number of chunks on disk.
+    /// The number of chunks before the first that is missing or known to be damaged.
     pub(super) stored: u32,
+    /// The number of chunks on disk, with any damaged one.
+    pub(super) written: u32,
     /// Why the next chunk could not be stored.
     pub(super) failure: Option<String>,
 }
@@ -33,9 +35,11 @@ impl LocalCopy {
             manifest,
             name,
             stored,
+            written: stored,
             failure: None,
         };
         copy.read(stored.saturating_sub(1), disk);
+        copy.written = copy.stored;
         copy
     }
 
@@ -51,7 +55,7 @@ impl LocalCopy {
         data.len() == self.length_of(chunk) && self.manifest.checksums.get(chunk as usize) == Some(&xxh3_64(data))
     }
 
-    /// Returns a chunk if it is here. The copy ends before a damaged one, so that it is fetched again.
+    /// Returns a chunk if it is here. A damaged one becomes the next to be fetched.
     pub(super) fn read(&mut self, chunk: u32, disk: &dyn Disk) -> Option<Bytes> {
         let mut data = (chunk < self.stored).then(|| vec![0; self.length_of(chunk)])?;
         let read = disk
@@ -76,7 +80,10 @@ impl LocalCopy {
             )),
             _ => self.write(data, disk).err().map(|error| error.to_string()),
         };
-        self.stored += u32::from(self.failure.is_none());
+        if self.failure.is_none() {
+            self.written = self.written.max(chunk + 1);
+            self.stored = self.written;
+        }
         self.failure.is_none()
     }
 

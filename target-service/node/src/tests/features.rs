@@ -192,10 +192,12 @@ async fn upload_resumes_after_power_loss_and_damage_is_fetched_again() {
     );
     upload(&cluster, &user, 5..CHUNKS).await;
     let leader = cluster.leader(0).await;
-    cluster.disks[&leader]
-        .attach()
-        .flip("state/file-0-1", 3 * CHUNK_BYTES, 1)
-        .unwrap();
+    cluster.sleep_ms(500).await;
+    // No copy is whole.
+    for (node, disk) in &cluster.disks {
+        let chunk = if *node == leader { 1 } else { 3 };
+        disk.attach().flip("state/file-0-1", chunk * CHUNK_BYTES, 1).unwrap();
+    }
     assert_complete(&cluster, &user).await;
     assert!(
         cluster.shard(leader, 0).await.unwrap().log_bytes < CHUNK_BYTES,

@@ -12,8 +12,8 @@ use crate::history::{
 
 /// Each check, and the class that it reads.
 pub(super) const COVERED: [(&str, &str); 7] = [
-    ("self-destruct", "self_destruct"),
-    ("story-lifetime", "story"),
+    ("late-expiry", "self_destruct"),
+    ("early-expiry", "story"),
     ("file-integrity", "file"),
     ("decryption", "encrypted"),
     ("key-reuse", "encrypted"),
@@ -61,18 +61,18 @@ fn item(ttl_ms: Option<u64>, reads: &[(u64, Option<u64>)]) -> Vec<(u64, Observat
 
 #[test]
 fn expiry_lies_between_those_of_the_offer_and_the_acknowledgement() {
-    for (reads, verdict) in [
-        (&[(5490, None)][..], Verdict::Pass),
-        (&[(5489, None)], Verdict::Fail),
-        (&[(7500, Some(7))], Verdict::Pass),
-        (&[(7501, Some(7))], Verdict::Fail),
-        (&[(6000, None), (6005, Some(7))], Verdict::Pass),
-        (&[(6000, None), (6011, Some(7))], Verdict::Fail),
-        (&[], Verdict::Unknown),
+    use Verdict::{Fail, NotExercised, Pass, Unknown};
+    for (reads, early, late) in [
+        (&[(5490, None)][..], NotExercised, Pass),
+        (&[(5489, None)], Fail, NotExercised),
+        (&[(7500, Some(7))], Pass, NotExercised),
+        (&[(7501, Some(7))], NotExercised, Fail),
+        (&[(6000, None), (6005, Some(7))], Pass, Pass),
+        (&[(6000, None), (6011, Some(7))], NotExercised, Fail),
+        (&[], Unknown, Unknown),
     ] {
-        for check in ["self-destruct", "story-lifetime"] {
-            expect(verdict, check, &item(Some(5000), reads));
-        }
+        expect(early, "early-expiry", &item(Some(5000), reads));
+        expect(late, "late-expiry", &item(Some(5000), reads));
     }
 }
 

@@ -133,6 +133,12 @@ impl Applier<'_> {
                 what: "a cluster move requires protocol version 2",
             });
         }
+        // The copy lacks their chunks. Without this shard, the freeze times out and the move is aborted.
+        if !command.keep_serving && self.meta.files_created > self.meta.files_deleted {
+            return Err(Refused::Malformed {
+                what: "a cluster move would leave the users' files behind",
+            });
+        }
         if command.keep_serving {
             self.meta.served_on = self.meta.served_on.max(command.operation);
         }
