@@ -11,7 +11,7 @@ incident:
   confidence: documented
   timeline:
     - { after: 0s, what: "14:43 UTC - a switch partly fails; etcd stops taking writes and a database is promoted" }
-    - { after: 6h 33m, what: "21:20 - the incident ends; API success had fallen as low as 75 %" }
+    - { after: 6h 37m, what: "21:20 - the incident ends; API success had fallen as low as 75 %" }
   links: [https://blog.cloudflare.com/a-byzantine-failure-in-the-real-world/]
 scope:
   covered: [partial reachability, elections that a cut-off member starts]

@@ -11,7 +11,7 @@ incident:
   confidence: reported
   timeline:
     - { after: 0s, what: "15:19 KST - fire in the data centre", confidence: reported }
-    - { after: 10h, what: "the messenger returns; 12,000 servers are back that day", confidence: reported }
+    - { after: 10h, what: "the messenger returns; 12,000 servers are back on 16 October", confidence: reported }
     - { after: 127h, what: "all services are back", confidence: reported }
   links: [https://www.lightreading.com/cloud/kakao-faces-probes-after-data-center-fire-took-out-all-services]
 scope:

@@ -1,7 +1,7 @@
 # Sources, scaling and results: docs/outages/catalogue.md
 version: 2
 name: matrix-2025-wrong-wipe
-description: &description After a failover, while the old leader is still down, an operator erases the new leader instead.
+description: &description After a failover, while the old leader is still down, an operator tries to erase the new leader instead.
 incident:
   event: Matrix.org, homeserver
   date: "2025-09-02"
@@ -30,7 +30,7 @@ portable:
   min_nodes: 2
   settle: { timeout: 90s }
   timelines:
-    - { needs: [system.kind=messaging], steps: *steps }
+    - { needs: [system.kind=messaging], not_carried_over: [the erasure; the service's tool refuses it], steps: *steps }
     - needs: [system.operations.remove_member, "load[0].put"]
       steps: &erase
         - *failover

@@ -16,8 +16,6 @@ use crate::{
     scenarios,
 };
 
-/// What stands for the catalogue on the command line, and its directory among the built-in scenarios.
-pub(crate) const NAME: &str = "outages";
 pub(crate) const JSON_FILE: &str = "scorecard.json";
 pub(crate) const HTML_FILE: &str = "scorecard.html";
 
@@ -36,7 +34,7 @@ impl Catalogue {
         let alone = scenario::system_alone(system).or_else(|error| fail(Exit::Invalid, error.render(colour())))?;
         plan::plan(&alone, None, backend).or_else(|error| fail(error.exit(), format!("{system}: {error}")))?;
         let (mut runnable, mut skipped) = (Vec::new(), Vec::new());
-        for path in scenarios::built_in_group(NAME) {
+        for path in scenarios::built_in_group(scenarios::CATALOGUE) {
             let outage = scenarios::load(&path).or_exit(Exit::Internal)?;
             if outage.scenario.portable.is_none() {
                 continue;

@@ -32,7 +32,7 @@ mean that the difference is statistically significant and exceeds the measuremen
 See docs/recovery-time.md.
 
 Exits with 6 if any metric is worse, 2 if there is nothing to compare, 5 if a run was left out because its history is
-truncated, and 0 otherwise. Two scorecards also give 6 for a new failure or loss, and 5 if B lacks a result.";
+truncated, and 0 otherwise. Two scorecards also give 6 for a new failure or loss, and 5 if one lacks a result.";
 
 /// Arguments of `compare`.
 #[derive(Debug, clap::Args)]

@@ -182,7 +182,7 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
     let (mut jobs, mut sources) = (Vec::new(), Vec::new());
     // A remote controller checks its own capabilities.
     let is_local = args.controller.is_none() && !args.is_in_cluster();
-    let catalogue = match (args.scenarios.iter().any(|it| it == catalogue::NAME), &args.system) {
+    let catalogue = match (args.scenarios.iter().any(|it| it == scenarios::CATALOGUE), &args.system) {
         (false, _) => None,
         (true, Some(system)) if args.scenarios.len() == 1 && args.controller.is_none() => {
             Some(Catalogue::select(system, &args.backend, is_local)?)

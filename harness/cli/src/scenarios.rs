@@ -17,6 +17,8 @@ use crate::{
 
 /// Default directory of scenario files.
 pub(crate) const DEFAULT_DIR: &str = "scenarios";
+/// What stands for all outages on the command line, and their directory among the built-in scenarios.
+pub(crate) const CATALOGUE: &str = "outages";
 /// Starts the path of a built-in scenario, so that it is never mistaken for a file.
 const BUILT_IN_PREFIX: &str = "built-in:";
 
@@ -67,6 +69,12 @@ pub(crate) fn load(path: &Path) -> Result<LoadedScenario, ScenarioError> {
 
 /// Loads a scenario in `profile` and, if one is given, on another `system`. Prints any error.
 pub(crate) fn load_variant(path: &Path, profile: &str, system: Option<&str>) -> Result<LoadedScenario, Exit> {
+    if path == Path::new(CATALOGUE) && !path.exists() {
+        return fail(
+            Exit::Usage,
+            "only `firedrill run` takes all `outages`; name one of those in `firedrill list scenarios`",
+        );
+    }
     let loaded = load(path).and_then(|loaded| loaded.in_profile(profile));
     let loaded = loaded.map_err(OnSystemError::from).and_then(|loaded| match system {
         Some(system) => loaded.on_system(system),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use firedrill_check::Verdict;
 use firedrill_core::base::Exit;
 use firedrill_recovery::Measurement;
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     analysis::RunAnalysis,
+    budget::BudgetVerdict,
     headline::{answers, confirmed_data_loss, slowest_recoveries},
     html::STYLE,
     render_error::RenderError,
@@ -16,6 +18,8 @@ use crate::{
     timeline::PALETTE,
 };
 
+/// The amount of a loss varies between runs, so only a larger increase counts.
+const LOSS_FACTOR: u64 = 10;
 const COLUMNS: [&str; 5] = ["outage", "verdict", "time to recover", "downtime", "writes lost"];
 
 /// How a system fared in an outage, from the best result to the worst.
@@ -72,6 +76,8 @@ pub struct ScorecardRun {
     pub time_to_recover_ms: Option<f64>,
     /// Acknowledged writes that were lost. `None` if that is not known.
     pub lost: Option<u64>,
+    /// The violated checks and the exceeded budgets.
+    pub failures: BTreeSet<String>,
 }
 
 impl ScorecardRow {
@@ -93,6 +99,8 @@ impl ScorecardRow {
         let times = slowest_recoveries(analysis).into_iter().map(|it| it.time);
         let slowest = times.fold(Measurement::None, Measurement::longer);
         let is_measured = !answers[0].values.is_empty() && matches!(slowest, Measurement::Value { .. });
+        let checks = analysis.findings.iter().filter(|it| it.verdict == Verdict::Fail);
+        let budgets = analysis.budgets.iter().filter(|it| it.verdict == BudgetVerdict::Fail);
         let loss = confirmed_data_loss(analysis).filter(|it| it.lost > 0 || it.unverified == 0);
         Self {
             outage: outage.to_owned(),
@@ -108,6 +116,10 @@ impl ScorecardRow {
                 headline: answers.map(|it| it.values.first().map_or(it.status, |it| &it.text).to_owned()),
                 time_to_recover_ms: is_measured.then(|| slowest.rank()),
                 lost: loss.map(|it| it.lost),
+                failures: checks
+                    .map(|it| it.name.to_owned())
+                    .chain(budgets.map(|it| it.expr.clone()))
+                    .collect(),
             }),
         }
     }
@@ -183,13 +195,23 @@ impl Scorecard {
         Ok(page)
     }
 
-    /// Returns the outage's worst run: by verdict, then by loss, and then by time to recover.
+    /// Returns the outage's slowest run with the worst verdict. It gets the failures and the highest loss of all runs.
     fn worst(&self, outage: &str) -> ScorecardRow {
-        let rows = self.rows.iter().filter(|it| it.outage == outage);
-        let worst = rows.max_by_key(|it| (it.verdict, it.lost(), it.time_ms().map_or(u64::MAX, |ms| ms as u64)));
-        worst.cloned().unwrap_or_else(|| {
-            ScorecardRow::without_run(outage, OutageVerdict::NotRun, "it is not in the scorecard".to_owned())
-        })
+        let rows = || self.rows.iter().filter(|it| it.outage == outage);
+        let Some(mut worst) = rows()
+            .max_by_key(|it| (it.verdict, it.time_ms().map_or(u64::MAX, |ms| ms as u64)))
+            .cloned()
+        else {
+            return ScorecardRow::without_run(outage, OutageVerdict::NotRun, "it is not in the scorecard".to_owned());
+        };
+        for other in rows().filter_map(|it| it.run.as_ref()) {
+            let run = worst.run.get_or_insert_with(|| other.clone());
+            run.failures.extend(other.failures.iter().cloned());
+            if other.lost > run.lost.or(Some(0)) {
+                (run.lost, run.headline[2]) = (other.lost, other.headline[2].clone());
+            }
+        }
+        worst
     }
 
     /// Compares each outage's worst run here (A) with that in `other` (B).
@@ -207,13 +229,13 @@ impl Scorecard {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OutageChange {
-    /// B fails or loses writes, and A did not.
+    /// B fails in a way that A did not, or loses over ten times as many writes.
     Worse,
-    /// The reverse.
+    /// A failed or lost writes, and B does not.
     Better,
     /// Neither.
     Same,
-    /// B has no result to compare.
+    /// A side has no result to compare.
     Unknown,
 }
 
@@ -232,14 +254,17 @@ impl OutageComparison {
     fn new(a: ScorecardRow, b: ScorecardRow) -> Self {
         use OutageVerdict::{Fail, NotApplicable, Pass};
         let [a_loses, b_loses] = [&a, &b].map(|it| it.lost().map(|lost| lost > 0));
+        let [a_failures, b_failures] =
+            [&a, &b].map(|it| BTreeSet::from_iter(it.run.iter().flat_map(|it| &it.failures)));
         let change = match (a.verdict, b.verdict) {
             (before, Fail) if before != Fail => OutageChange::Worse,
-            _ if b_loses == Some(true) && a_loses != b_loses => OutageChange::Worse,
+            _ if !b_failures.is_subset(&a_failures) => OutageChange::Worse,
+            _ if b.lost() > Some(a.lost().unwrap_or(0).saturating_mul(LOSS_FACTOR)) => OutageChange::Worse,
             (NotApplicable, NotApplicable) => OutageChange::Same,
             _ if b_loses.is_none() && a_loses.is_some() => OutageChange::Unknown,
-            (before, Pass) if before != Pass => OutageChange::Better,
-            (_, Pass | Fail) if a_loses == Some(true) && b_loses == Some(false) => OutageChange::Better,
-            (_, Pass | Fail) => OutageChange::Same,
+            (Fail, Pass) => OutageChange::Better,
+            (Pass | Fail, Pass | Fail) if a_loses == Some(true) && b_loses == Some(false) => OutageChange::Better,
+            (Pass | Fail, Pass | Fail) => OutageChange::Same,
             _ => OutageChange::Unknown,
         };
         Self { a, b, change }
@@ -283,6 +308,7 @@ mod tests {
                 headline: Default::default(),
                 time_to_recover_ms: None,
                 lost,
+                failures: BTreeSet::new(),
             }),
             ..ScorecardRow::without_run("x", verdict, "<b>".to_owned())
         };
@@ -302,6 +328,10 @@ mod tests {
             (failed, &[(Fail, Some(1))], Worse),
             ((Inconclusive, None), &[failed], Worse),
             (failed, &[failed], Same),
+            (failed, &[failed, (Pass, Some(50))], Worse),
+            ((Fail, Some(1)), &[(Fail, Some(10))], Same),
+            ((Fail, Some(1)), &[(Fail, Some(11))], Worse),
+            ((NotRun, None), &[clean], Unknown),
             (failed, &[clean], Better),
             ((Fail, Some(1)), &[(Pass, None)], Unknown),
             (clean, &[clean, (Inconclusive, Some(0))], Unknown),
@@ -311,6 +341,14 @@ mod tests {
         ] {
             assert_eq!(card(&[a]).compare(&card(b))[0].change, expected, "{a:?} {b:?}");
         }
+        let mut other = card(&[failed]);
+        other.rows[0]
+            .run
+            .as_mut()
+            .unwrap()
+            .failures
+            .insert("reorder".to_owned());
+        assert_eq!(card(&[failed]).compare(&other)[0].change, Worse);
     }
 
     #[test]

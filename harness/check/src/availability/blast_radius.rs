@@ -21,6 +21,8 @@ use crate::{CheckAccumulator, Checker, Policy, describe};
 const OPERATIONS_MIN: u64 = 20;
 /// A node that reported leadership this recently before a fault may still have been the leader.
 const LEADER_REPORT_MAX_AGE: Duration = Duration::from_secs(5);
+/// A report that was sent before a fault can arrive this long after it.
+const REPORT_IN_FLIGHT: Duration = Duration::from_millis(100);
 
 pub(crate) struct BlastRadius;
 
@@ -181,6 +183,17 @@ fn reports_before<'a>(system: &'a SystemView, fault: &FaultWindow) -> impl Itera
     before.take_while(move |it| hit.since(it.at) <= LEADER_REPORT_MAX_AGE)
 }
 
+/// Returns whether a node reported nothing during a fault, unlike one with a wrong clock or a slow disk.
+fn was_silent(system: &SystemView, fault: &FaultWindow, node: &str) -> bool {
+    let first = system
+        .observed
+        .partition_point(|it| it.at <= hit_at(fault).plus(REPORT_IN_FLIGHT));
+    let mut during = system.observed[first..]
+        .iter()
+        .take_while(|it| fault.heal_requested.is_none_or(|end| it.at < end));
+    during.all(|it| it.node != node || it.groups().is_empty())
+}
+
 /// Returns the shards whose majority `fault` takes together with other active faults. Faults that start at the same time
 /// do not see each other when they list their shards.
 fn without_majority(history: &History, system: &SystemView, fault: &FaultWindow) -> Vec<String> {
@@ -190,9 +203,9 @@ fn without_majority(history: &History, system: &SystemView, fault: &FaultWindow)
             && it.effective.is_some_and(|at| at <= hit)
             && it.healed.is_none_or(|at| at > hit)
     });
-    let down = BTreeSet::from_iter(active.flat_map(|it| &it.targets));
+    let down = BTreeSet::from_iter(active.flat_map(|it| it.targets.iter().filter(|node| was_silent(system, it, node))));
     let mut holders: BTreeMap<&String, BTreeSet<&String>> = BTreeMap::new();
-    for report in reports_before(system, fault).filter(|_| down.len() > fault.targets.len()) {
+    for report in reports_before(system, fault).filter(|_| down.iter().any(|it| !fault.targets.contains(it))) {
         for group in report.groups() {
             holders.entry(&group.group).or_default().insert(&report.node);
         }

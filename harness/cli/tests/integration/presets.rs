@@ -166,7 +166,7 @@ load: [{ send: { users: 4 }, rate: 20/s }]";
 
     bench.write("a/scorecard.json", card.to_string().replace("\"fail\"", "\"pass\""));
     assert_output(&bench.output(&["compare", "a", "b/scorecard.json"]), 6, &["worse"]);
-    assert_output(&bench.output(&["compare", "b", "a"]), 5, &["better", "unknown"]);
+    assert_output(&bench.output(&["compare", "b", "a"]), 5, &["unknown"]);
     bench.write("ours.yaml", system.replace("shards", "shard"));
     assert_output(&bench.output(&run), 3, &["ours.yaml:1:"]);
     assert_output(&bench.output(&["run", "outages"]), 2, &["--system"]);
