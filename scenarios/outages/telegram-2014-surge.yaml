@@ -56,14 +56,12 @@ load:
     rate: 1.25/s
     retry: { attempts: 5, base: 50ms, cap: 1s, budget_percent: 50 }
     timeout: 2s
-  - { self_destruct: { users: 2, after: 5s }, rate: 1/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
-  - { file: { users: 1, size: 300KiB, count: 4 }, rate: 1/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
+  - { self_destruct: { users: 2, after: 5s }, rate: 1.25/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
 steady_state:
   for: 8s
   timeout: 20s
   require:
     - self_destruct.p99 < 1s
-    - file.p99 < 1s
     - send.success >= 99%
     - send.p99 < 1s
     - deliver.success >= 99%

@@ -58,11 +58,13 @@ load:
     probe: 10/s
     system: t
   - { encrypted: { users: 4, devices: 2 }, rate: 3/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false }, system: t }
+  - { file: { users: 2, size: 300KiB, count: 20 }, rate: 3/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false }, system: t }
 steady_state:
   for: 8s
   timeout: 20s
   require:
     - encrypted[system:t].p99 < 1s
+    - file[system:t].p99 < 1s
     - send.success >= 99%
     - send.p99 < 1s
     - deliver.success >= 99%

@@ -77,9 +77,7 @@ impl LoadedScenario {
         let read = |value: &Value| read_merged(&self.path, value, Driver::Steps, &sources);
         if let Some(PortableEntry { min_nodes, .. }) = self.scenario.portable {
             let mut steps = std::mem::replace(&mut merged["steps"], json!([]));
-            let mut bare = merged.clone();
-            merge(&mut bare, &json!({ "expect": null }));
-            let entry = read(&bare)?.scenario.system;
+            let entry = read(&without_step_budgets(merged.clone()))?.scenario.system;
             let spares = entry.as_ref().map(|it| it.spare_names()).unwrap_or_default();
             let nodes = entry.as_ref().map_or(0, |it| it.topology().nodes.len()) - spares.len();
             if nodes < min_nodes as usize {
@@ -157,23 +155,31 @@ fn meets(sections: &Value, need: &str) -> bool {
     }
 }
 
+/// Removes the budgets that are valid only with steps. A guarantee may depend on the others.
+fn without_step_budgets(mut scenario: Value) -> Value {
+    merge(
+        &mut scenario,
+        &json!({ "expect": { "recovery": null, "operations": null } }),
+    );
+    scenario
+}
+
 /// Returns a scenario without steps for what `--system` names.
 ///
 /// # Errors
 /// Fails if there is no such system, or if it is invalid or has no load.
 pub fn system_alone(system: &str) -> Result<LoadedScenario, ScenarioError> {
     let (mut merged, text) = system_sections(system)?;
-    // Its budgets may refer to steps.
     merge(
         &mut merged,
-        &json!({ "version": VERSION, "name": "alone", "description": "No faults.", "expect": null }),
+        &json!({ "version": VERSION, "name": "alone", "description": "No faults." }),
     );
     let source = text.as_deref().map(|text| Source {
         path: system,
         text,
         prefix: &[],
     });
-    read_merged(system, &merged, Driver::Steps, source.as_slice())
+    read_merged(system, &without_step_budgets(merged), Driver::Steps, source.as_slice())
 }
 
 /// Returns the scenario sections that `system` provides, and its text if it is a file.
