@@ -57,8 +57,8 @@ load:
     timeout: 2s
     probe: 10/s
     system: t
-  - { encrypted: { users: 4, devices: 2 }, rate: 3/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false }, system: t }
-  - { file: { users: 2, size: 300KiB, count: 20 }, rate: 3/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false }, system: t }
+  - { encrypted: { users: 4, devices: 2 }, rate: 6/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false }, system: t }
+  - { file: { users: 2, size: 300KiB, count: 20 }, rate: 6/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false }, system: t }
 steady_state:
   for: 8s
   timeout: 20s

@@ -41,8 +41,8 @@ load:
     rate: 30/s
     retry: { attempts: 8, base: 50ms, cap: 1s }
     timeout: 2s
-  - { pin: { users: 6, devices: 2 }, rate: 5/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
-  - { story: { users: 6, devices: 2 }, rate: 5/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
+  - { pin: { users: 6, devices: 2 }, rate: 12/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
+  - { story: { users: 6, devices: 2 }, rate: 12/s, retry: { attempts: 8, base: 100ms, cap: 1s, budget: false } }
 steady_state:
   for: 6s
   timeout: 20s
