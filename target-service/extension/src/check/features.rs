@@ -307,10 +307,12 @@ fn canary(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
     }
 }
 
+/// A version, its chats, and the event in which it first appeared.
+type PinVersion<'a> = (u64, &'a Vec<u64>, &'a FeatureEvent);
+
 fn pins(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
     let mut offers = BTreeSet::new();
-    // Each user's versions, as they first appeared.
-    let mut sequences: BTreeMap<u64, Vec<(u64, &Vec<u64>, &FeatureEvent)>> = BTreeMap::new();
+    let mut sequences: BTreeMap<u64, Vec<PinVersion<'_>>> = BTreeMap::new();
     for &event in &evidence.events {
         if let Observation::PinsOffered { user, version, chats } = &event.observed {
             offers.insert((user, version, chats));
