@@ -25,5 +25,5 @@ load:
 steady_state: { for: 3s, timeout: 60s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 settle: { stable_for: 3s, timeout: 60s }
 drain_timeout: 30s
-# A primary steps down after 10 s without a majority.
-fault_model: { longest: 18s }
+# A primary steps down after 10 s without a majority. Clock faults do not work on mongod 8.3.7.
+fault_model: { longest: 18s, exclude: [clock_skew] }
