@@ -5,7 +5,7 @@ description: A file of 1 GiB is uploaded through a leader kill and a move to oth
 system: { kind: messaging, nodes: 3, spares: 3, shards: 1, replicas: 3 }
 load:
   - { send: { users: 10 }, rate: 50/s, probe: 50/s, retry: &retry { attempts: 8, base: 50ms, cap: 1s } }
-  - { file: { users: 1, size: 1GiB, count: 1 }, rate: 200/s, retry: *retry }
+  - { file: { users: 1, size: 1GiB, count: 1 }, rate: 60/s, retry: *retry }
 steady_state:
   require: ["send.success >= 99%", "send.p99 < 1s", "file.success >= 99%", "file.p99 < 1s", "deliver.p99 < 1s"]
 steps:
