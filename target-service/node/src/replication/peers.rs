@@ -77,7 +77,11 @@ impl Node {
     /// Handles a message from a peer or from this node itself.
     pub(crate) fn on_peer_message(&mut self, from: u64, message: PeerMessage) -> Result<(), NodeError> {
         match message.message {
-            Some(Message::Raft(raft)) => {
+            Some(Message::Raft(mut raft)) => {
+                // The log keeps its entries, and each would keep a receive buffer that is full of chunks.
+                if self.replicas.shards.values().any(|it| !it.files.is_empty()) {
+                    raft.entries.iter_mut().for_each(|it| it.data = it.data.to_vec().into());
+                }
                 if let Some(shard) = self.replicas.shards.get_mut(&message.shard) {
                     shard.traces.received(&message.traces, &raft.entries);
                 }
