@@ -83,9 +83,9 @@ impl Catalogue {
     }
 }
 
-/// Returns the exit code for an outage that applies but has no verdict, if there is one.
+/// Returns the exit code for an outage that applies and did not pass. A resumed run may fail only in this analysis.
 pub(crate) fn exit_for_gaps(card: &Scorecard) -> Option<Exit> {
-    let has_gap = |row: &ScorecardRow| matches!(row.verdict, OutageVerdict::NotRun | OutageVerdict::Inconclusive);
+    let has_gap = |row: &ScorecardRow| !matches!(row.verdict, OutageVerdict::Pass | OutageVerdict::NotApplicable);
     card.rows.iter().any(has_gap).then_some(Exit::Inconclusive)
 }
 
@@ -108,11 +108,6 @@ fn replay(
 ) -> Result<LoadedScenario, (OutageVerdict, String)> {
     let replay = outage.on_system(system).map_err(|error| match error {
         OnSystemError::Unsupported(reason) => (OutageVerdict::NotApplicable, reason),
-        // The steps do not fit the system, for example its number of nodes.
-        OnSystemError::Invalid(error) if error.path == outage.path => (
-            OutageVerdict::NotApplicable,
-            error.problems.first().map(|it| it.message.clone()).unwrap_or_default(),
-        ),
         OnSystemError::Invalid(error) => (OutageVerdict::NotRun, error.to_string()),
     })?;
     let plan = plan::plan(&replay, None, backend).map_err(|error| {
