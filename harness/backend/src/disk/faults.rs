@@ -68,7 +68,7 @@ pub enum DiskFault {
 /// The number of calls that a fault affected, by kind: `read`, `write`, `fsync`, `allocate` or `statfs`.
 pub type DiskHits = BTreeMap<&'static str, u64>;
 
-/// What a node has written to its disk, except while it was starting.
+/// What a node has written to its disk, except while it was starting or a command ran beside it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskWrites {
     /// When it last wrote.
@@ -95,6 +95,8 @@ pub struct RecoverySource {
 pub struct DiskFaults {
     state: Mutex<State>,
     changed: Condvar,
+    /// Shared with each command that runs beside the node.
+    commands: Arc<()>,
 }
 
 #[derive(Debug, Default)]
@@ -199,6 +201,11 @@ impl DiskFaults {
         }
     }
 
+    /// Stops counting writes until the result is dropped, because those of a command are not the node's.
+    pub(crate) fn pause_counting(&self) -> Arc<()> {
+        Arc::clone(&self.commands)
+    }
+
     /// Returns when the node last became ready.
     pub(crate) fn ready_since(&self) -> Option<SystemTime> {
         lock(&self.state).ready.map(|it| it.1)
@@ -239,7 +246,10 @@ impl DiskFaults {
 
     pub(crate) fn wrote(&self, bytes: u64) {
         let mut state = lock(&self.state);
-        if let Some(clock) = state.clock.filter(|_| bytes > 0) {
+        if let Some(clock) = state
+            .clock
+            .filter(|_| bytes > 0 && Arc::strong_count(&self.commands) == 1)
+        {
             state.writes.last = Some(clock.now());
             state.writes.bytes += bytes;
         }

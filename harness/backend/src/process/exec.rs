@@ -30,6 +30,7 @@ impl ProcessBackend {
         let with_disk = spec.clone();
         self.disks(move |disks, journal| disks.mount(&with_disk, journal))
             .await??;
+        let _paused = self.disks.faults(&spec.name).map(|disk| disk.pause_counting());
         let launch = Launch {
             ends_with_first: true,
             ..self.launch_request(spec)?

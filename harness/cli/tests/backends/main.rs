@@ -198,7 +198,7 @@ fn tests() -> Vec<Test> {
     }
     add!([Fuse], witnessed_faults:
         syncfs_persists_only_its_own_file_system,
-        disk_counts_writes_after_a_setup_command,
+        disk_counts_the_writes_of_a_node_but_not_of_a_command,
         refused_damage_is_repaired_and_unread_damage_is_inconclusive);
     add!([Namespaces], witnessed_faults:
         lookups_get_each_wrong_answer_until_the_heal,

@@ -24,11 +24,15 @@ pub(super) fn syncfs_persists_only_its_own_file_system() {
     assert_eq!(run.log("n1"), "found: *\nfound: early\n");
 }
 
-pub(super) fn disk_counts_writes_after_a_setup_command() {
+pub(super) fn disk_counts_the_writes_of_a_node_but_not_of_a_command() {
     let steps = json!([{ "at": "1s", "power_loss": "all", "heal_after": "500ms" }]);
-    let run = after_script(1, "(until [ -e go ]; do sleep 0.1; done; echo 1234 > data) &", steps)
-        .system(json!({ "disk": "volatile", "setup": ["touch", "{disk}/go"] }))
-        .expect(0, &[]);
+    let run = after_script(
+        1,
+        "(until [ -e go ]; do sleep 0.1; done; sleep 0.5; echo 1234 > data) &",
+        steps,
+    )
+    .system(json!({ "disk": "volatile", "setup": ["sh", "-c", "echo not the node > {disk}/go"] }))
+    .expect(0, &[]);
     let losses = run.bench.output(&["history", "out", "--type", "disk_power_loss"]);
     crate::common::assert_output(&losses, 0, &["\"bytes_written\":5,"]);
 }
