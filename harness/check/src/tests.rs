@@ -627,7 +627,7 @@ fn make_unresponsive(events: &mut [Event], node: &str, from: Nanos) {
 fn groups(events: &mut [Event], change: impl Fn(&str, Nanos, &mut firedrill_core::history::GroupStatus)) {
     for event in events {
         if let Event::Observed(observed) = event
-            && let Some(status) = &mut observed.status
+            && let Some(status) = observed.status.as_mut().map(std::sync::Arc::make_mut)
         {
             for group in &mut status.groups {
                 change(&observed.node, observed.at, group);
@@ -746,7 +746,7 @@ fn overlapping_status_samples_are_not_a_commit_regression() {
         });
         let sample = sample.as_mut().unwrap();
         let later = sample.at.plus(Duration::from_millis(5));
-        sample.status.as_mut().unwrap().groups[0].commit -= 1;
+        sample.status_mut().unwrap().groups[0].commit -= 1;
         (sample.at, sample.requested) = (later, Some(later.minus(Duration::from_millis(requested))));
         events.push(Event::Observed(sample.clone()));
         findings(&script, events)["consensus"].verdict
@@ -769,7 +769,7 @@ fn stale_status_sample_is_not_the_final_commit() {
         let last: BTreeMap<String, Observed> = before.collect();
         let late = last.into_values().map(|mut sample| {
             let later = sample.at.plus(Duration::from_micros(500));
-            sample.status.as_mut().unwrap().groups[0].commit -= 1;
+            sample.status_mut().unwrap().groups[0].commit -= 1;
             (sample.at, sample.requested) = (later, Some(later.minus(Duration::from_micros(requested))));
             Event::Observed(sample)
         });
@@ -803,7 +803,7 @@ fn node_without_replicas_needs_no_digest() {
     for event in &mut events {
         if let Event::Observed(observed) = event
             && observed.node == "n3"
-            && let Some(status) = &mut observed.status
+            && let Some(status) = observed.status_mut()
         {
             status.groups.clear();
         }

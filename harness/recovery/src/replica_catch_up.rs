@@ -113,7 +113,7 @@ fn initial_replica_counts<'a>(system: &'a SystemView, episode: &Episode) -> BTre
     let first = others.fold(episode.effective, Nanos::min);
     let earlier = system.observed.iter().take_while(|it| it.at < first);
     let last: LatestStatus<'a> = earlier
-        .filter_map(|it| Some((it.node.as_str(), it.status.as_ref()?)))
+        .filter_map(|it| Some((it.node.as_str(), it.status.as_deref()?)))
         .collect();
     let groups = last.values().copied().flat_map(|status| &status.groups);
     groups

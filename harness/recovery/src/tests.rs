@@ -224,7 +224,7 @@ fn catch_up_ignores_node_whose_replica_moved() {
             && sample.at >= Nanos::from_millis(5500)
         {
             left.push(Event::Observed(Observed {
-                status: Some(NodeStatus::default()),
+                status: Some(NodeStatus::default().into()),
                 ..sample.clone()
             }));
             sample.node = format!("new-{}", sample.node);

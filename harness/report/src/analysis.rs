@@ -84,7 +84,12 @@ impl RunAnalysis {
     /// Returns the limits of the run that a reader should know, whatever the verdict.
     pub fn warnings(&self) -> impl Iterator<Item = &str> {
         let events = self.history.harness.iter();
-        let events = events.filter(|it| matches!(it.kind, HarnessKind::ProxyFallback | HarnessKind::Unconfirmed));
+        let events = events.filter(|it| {
+            matches!(
+                it.kind,
+                HarnessKind::ProxyFallback | HarnessKind::NotRepeatable | HarnessKind::Unconfirmed
+            )
+        });
         let texts: BTreeSet<&str> = events.map(|event| event.text.as_str()).collect();
         let allowed = self
             .findings

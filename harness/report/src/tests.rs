@@ -312,6 +312,7 @@ fn harness_problems_never_fail_the_system() {
         (HarnessKind::Interrupted, Exit::Interrupted),
         (HarnessKind::Dirty, Exit::HealFailed),
         (HarnessKind::Note, Exit::Pass),
+        (HarnessKind::NotRepeatable, Exit::Pass),
     ] {
         assert_eq!(with_event(&script(), harness(kind)).exit(), exit, "{kind:?}");
     }

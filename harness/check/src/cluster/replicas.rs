@@ -109,7 +109,13 @@ mod tests {
             if observed.at <= script.load_end {
                 continue;
             }
-            for status in observed.status.iter_mut().flat_map(|status| &mut status.groups) {
+            for status in observed
+                .status
+                .as_mut()
+                .map(std::sync::Arc::make_mut)
+                .into_iter()
+                .flat_map(|status| &mut status.groups)
+            {
                 change(&observed.node, status);
             }
         }
@@ -144,7 +150,13 @@ mod tests {
         events.retain(|event| !matches!(event, Event::Observed(observed) if observed.node == "n3"));
         for event in &mut events {
             let Event::Observed(observed) = event else { continue };
-            for status in observed.status.iter_mut().flat_map(|status| &mut status.groups) {
+            for status in observed
+                .status
+                .as_mut()
+                .map(std::sync::Arc::make_mut)
+                .into_iter()
+                .flat_map(|status| &mut status.groups)
+            {
                 status.digest += u64::from(observed.node == "n2" && status.digest != 0);
             }
         }

@@ -112,7 +112,7 @@ fn is_backlog_empty(history: &History, system: &SystemView) -> bool {
     let (load_end, tear_down) = (history.load_end(), history.tear_down());
     let mut last: BTreeMap<&str, Option<&NodeStatus>> = BTreeMap::new();
     for observed in system.observed.iter().filter(|o| o.at < tear_down) {
-        let report = observed.status.as_ref().filter(|_| observed.at > load_end);
+        let report = observed.status.as_deref().filter(|_| observed.at > load_end);
         last.insert(&observed.node, report);
     }
     let mut has_leader: BTreeMap<&str, bool> = BTreeMap::new();

@@ -77,7 +77,7 @@ fn shards_led_by_target_are_affected() {
     let led = run_check(|event| {
         if let Event::Observed(observed) = event
             && observed.node == "n1"
-            && let Some(status) = &mut observed.status
+            && let Some(status) = observed.status_mut()
         {
             let mut other = status.groups[0].clone();
             other.group = "shard:1".to_owned();
@@ -85,6 +85,39 @@ fn shards_led_by_target_are_affected() {
         }
     });
     assert_eq!(led.verdict, Verdict::NotExercised, "{led:?}");
+}
+
+#[test]
+fn concurrent_faults_take_a_majority_only_if_their_nodes_fall_silent() {
+    let script = Script {
+        outages: vec![OutageSpec::ms(FAULT_MS, 8000, Effect::Slow(1.0))],
+        ..script()
+    };
+    for (is_silent, expected) in [(true, Verdict::NotExercised), (false, Verdict::Fail)] {
+        let mut events = Vec::new();
+        for mut event in script.events() {
+            match &mut event {
+                Event::Op(op) if (op.session / 10) % 2 == 1 => op.shard = "shard:1".to_owned(),
+                Event::Fault(first) => events.push(Event::Fault(FaultEvent {
+                    id: "second".to_owned(),
+                    targets: vec!["n2".to_owned()],
+                    ..first.clone()
+                })),
+                Event::Observed(it) if is_silent && it.node != "n3" && it.at > Nanos::from_millis(FAULT_MS) => {
+                    it.status = None
+                }
+                Event::Observed(it) => {
+                    let groups = &mut it.status.as_mut().map(std::sync::Arc::make_mut).unwrap().groups;
+                    groups.push(groups[0].clone());
+                    (groups[1].group, groups[1].leader) = ("shard:1".to_owned(), it.node == "n3");
+                }
+                _ => {}
+            }
+            failing("shard:1", FAULT_MS)(&mut event);
+            events.push(event);
+        }
+        assert_eq!(findings(&script, events)["blast-radius"].verdict, expected);
+    }
 }
 
 #[test]

@@ -109,7 +109,7 @@ fn added_node_must_serve_or_be_an_up_to_date_standby() {
             requested: None,
             system: "main".to_owned(),
             node: "n3".to_owned(),
-            status,
+            status: status.map(Into::into),
         };
         let events = vec![Event::Migration(joined), Event::Observed(observed)];
         let ok = |node, ms| (node < 3 || ms >= 7000).then_some(node <= serving);

@@ -164,7 +164,7 @@ fn restore_resets_placement_and_move_ids() {
 /// Adds to a status report a handoff from shard 0 to shard 1 whose source has checksum 5.
 fn with_handoff(mut event: Event, id: u64, target: u64) -> Event {
     if let Event::Observed(sample) = &mut event {
-        let placement = sample.status.as_mut().unwrap().placement.as_mut().unwrap();
+        let placement = sample.status_mut().unwrap().placement.as_mut().unwrap();
         placement.hand_overs = vec![ShardHandoff {
             id,
             from: "shard:0".to_owned(),
@@ -213,7 +213,7 @@ fn cluster_moves(responder: &str) -> Finding {
     for (node, ms) in [("n1", DONE), ("n2", DONE + 700), ("n4", DONE + 100)] {
         let mut event = observed(node, ms, Vec::new(), false);
         if let Event::Observed(sample) = &mut event {
-            let placement = sample.status.as_mut().unwrap().placement.as_mut().unwrap();
+            let placement = sample.status_mut().unwrap().placement.as_mut().unwrap();
             placement.successors = vec!["n4".to_owned()];
         }
         fixture.events.push(event);
@@ -262,7 +262,7 @@ fn consensus_during_move(to: &str, commits: &[(u64, u64)]) -> Finding {
         };
         let mut word = observed("n1", ms, moves, false);
         if let Event::Observed(sample) = &mut word {
-            sample.status.as_mut().unwrap().groups[0].commit = commit;
+            sample.status_mut().unwrap().groups[0].commit = commit;
         }
         events.push(word);
     }
@@ -370,7 +370,7 @@ fn response_across_term_change_is_not_checked() {
         // The node reports a different term each time.
         if let Event::Observed(it) = event
             && it.node == "n1"
-            && let Some(status) = &mut it.status
+            && let Some(status) = it.status.as_mut().map(std::sync::Arc::make_mut)
         {
             status.groups[0].term = it.at.0;
         }

@@ -84,7 +84,8 @@ pub(crate) fn main(args: &Args) -> Ended {
     };
     let backend = args.backend.as_deref().unwrap_or(default);
     plan::plan(&base.load().or_exit(Exit::Invalid)?, None, backend).or_else(|error| fail(error.exit(), &error))?;
-    let is_exact = base.plan(backend).or_exit(Exit::Capability)?.simulated;
+    let is_exact =
+        base.plan(backend).or_exit(Exit::Capability)?.simulated && firedrill_core::base::virtual_time::IS_REPEATABLE;
     let dir = match &args.resume {
         Some(dir) => dir.clone(),
         None => batch::create_numbered_dir(&args.out, "explore").or_exit(Exit::Internal)?,

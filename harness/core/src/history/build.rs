@@ -140,7 +140,7 @@ pub fn observed(ms: u64, node: &str, status: Option<NodeStatus>) -> Observed {
         requested: None,
         system: "main".to_owned(),
         node: node.to_owned(),
-        status,
+        status: status.map(Into::into),
     }
 }
 

@@ -18,6 +18,8 @@ use crate::{
 const ROUND: Duration = Duration::from_millis(100);
 /// An event may be recorded this much later than others of its time, and still be passed on in order.
 const REORDER: Duration = Duration::from_millis(500);
+/// How many samples are searched for an equal status.
+const SHARED_SAMPLES: usize = 16;
 /// Rows stay unpacked for this many rounds after their block's last change, so that checkers find them quickly.
 const IDLE_ROUNDS: u64 = 7;
 /// How much longer than the load's timeout a sighting waits for its write.
@@ -193,7 +195,10 @@ impl HistoryBuilder {
                     self.add_sightings(event.system(), at, log, entries, observer);
                 }
             }
-            Event::Observed(event) => self.system(&event.system).0.observed.push(without_gauges(event)),
+            Event::Observed(event) => {
+                let samples = &mut self.system(&event.system).0.observed;
+                samples.push(compact(event, samples));
+            }
             Event::Process(event) => self.system(&event.system).0.processes.push(event.clone()),
             Event::HealthCheck(event) => self.system(&event.system).0.health_checks.push(event.clone()),
             Event::Host(event) => self.history.host.push(event.clone()),
@@ -486,7 +491,8 @@ fn replay_final_reads(history: &mut History, name: &str, observer: &mut Observer
     }
 }
 
-fn without_gauges(event: &Observed) -> Observed {
+/// Drops the gauges that no analysis reads, and shares a status that one of the `earlier` samples has too.
+fn compact(event: &Observed, earlier: &[Observed]) -> Observed {
     let status = event.status.as_ref().map(|it| NodeStatus {
         groups: it.groups.clone(),
         backlog: it.backlog,
@@ -499,6 +505,8 @@ fn without_gauges(event: &Observed) -> Observed {
             .into_iter()
             .collect(),
     });
+    let mut recent = earlier.iter().rev().take(SHARED_SAMPLES).flat_map(|it| &it.status);
+    let status = status.map(|new| recent.find(|it| ***it == new).cloned().unwrap_or_else(|| new.into()));
     Observed {
         at: event.at,
         requested: event.requested,

@@ -4,7 +4,7 @@
 //! written field by field in postcard's wire format, and are decoded in place so that their memory is reused. Any
 //! change to their fields needs a new [`FORMAT`](super::FORMAT).
 
-use std::{collections::BTreeMap, io, mem};
+use std::{collections::BTreeMap, io, mem, sync::Arc};
 
 use postcard::{
     de_flavors::Slice,
@@ -354,6 +354,20 @@ impl<F: Family + ?Sized> Field for Custom<F> {
 
     fn decode(input: &mut Input<'_>) -> Result<Self> {
         serde_json::from_str(take(input)?).map_err(error)
+    }
+}
+
+impl<T: Field + Clone> Field for Arc<T> {
+    fn encode(&self, out: &mut Output) -> Result {
+        T::encode(self, out)
+    }
+
+    fn decode(input: &mut Input<'_>) -> Result<Self> {
+        T::decode(input).map(Self::new)
+    }
+
+    fn decode_into(&mut self, input: &mut Input<'_>) -> Result {
+        Self::make_mut(self).decode_into(input)
     }
 }
 

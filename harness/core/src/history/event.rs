@@ -3,7 +3,7 @@
 //! All times are on the run clock. An attempt is recorded once, when its outcome is known or when the run gives up on
 //! it ([`Outcome::Unknown`]), with the times at which it was scheduled, sent and completed.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_json::{Map, Value};
@@ -583,10 +583,15 @@ pub struct Observed {
     /// The node.
     pub node: String,
     /// The response, or `None` if the request timed out.
-    pub status: Option<NodeStatus>,
+    pub status: Option<Arc<NodeStatus>>,
 }
 
 impl Observed {
+    /// Returns the status for a change that affects no other sample.
+    pub fn status_mut(&mut self) -> Option<&mut NodeStatus> {
+        self.status.as_mut().map(Arc::make_mut)
+    }
+
     /// Returns the replica groups that the node reported; none if it did not respond.
     #[must_use]
     pub fn groups(&self) -> &[GroupStatus] {
@@ -767,6 +772,8 @@ pub enum HarnessKind {
     NotReadBack,
     /// Nodes share the host's network and are connected by proxies, which cover less traffic than namespaces.
     ProxyFallback,
+    /// The run is simulated, but this build cannot repeat it exactly.
+    NotRepeatable,
     /// An operation completed, but the system's own reports do not show its effect.
     Unconfirmed,
     /// A step's trigger condition never occurred, or its fault missed its targets or their traffic.

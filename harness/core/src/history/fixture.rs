@@ -232,7 +232,7 @@ pub fn fault_mut(event: &mut Event) -> Option<&mut super::FaultEvent> {
 pub fn set_backlog(events: &mut [Event], pending: u64) {
     for event in events {
         if let Event::Observed(observed) = event
-            && let Some(status) = &mut observed.status
+            && let Some(status) = observed.status_mut()
         {
             status.backlog = pending;
         }

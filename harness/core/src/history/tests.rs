@@ -246,7 +246,7 @@ fn observed() -> impl Strategy<Value = Event> {
                 requested,
                 system,
                 node,
-                status,
+                status: status.map(Into::into),
             })
         })
 }
@@ -775,4 +775,17 @@ async fn subscribers_see_every_event_in_order_and_the_end() {
         9000,
         "events after `finish` are ignored"
     );
+}
+
+#[test]
+fn only_equal_statuses_share_memory() {
+    let samples =
+        [(1, 7), (2, 8), (3, 7)].map(|(ms, term)| build::observed(ms, "n1", Some(build::status(|it| it.term = term))));
+    let history = History::new(header(), samples.clone().map(Event::Observed).into());
+    let kept = &history.systems["main"].observed;
+    assert_eq!(*kept, samples);
+    assert!(Arc::ptr_eq(
+        kept[0].status.as_ref().unwrap(),
+        kept[2].status.as_ref().unwrap()
+    ));
 }

@@ -182,7 +182,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
     if clock.is_virtual() && !virtual_time::IS_REPEATABLE {
         let text =
             "this build cannot repeat a simulated run exactly; build it with `--cfg tokio_unstable` in RUSTFLAGS";
-        run.note(HarnessKind::Note, text);
+        run.note(HarnessKind::NotRepeatable, text);
     }
     let containers = run.plan.backend != "process";
     let watch = (!clock.is_virtual()).then(|| {

@@ -110,7 +110,7 @@ impl NodePoller {
                 requested: Some(requested),
                 system: self.system.name().to_owned(),
                 node: self.node.clone(),
-                status,
+                status: status.map(Into::into),
             }));
         }
         self.clock.sleep(self.interval).await;

@@ -153,7 +153,7 @@ fn election_is_attributed_to_fault_on_leader() {
                 Event::Fault(fault) if fault.id == "1-kill" => fault.targets = vec!["n3".to_owned()],
                 Event::Observed(sample) if sample.node == "n1" && sample.at >= at(9000) => sample.status = None,
                 Event::Observed(sample) if sample.at >= at(9900) => {
-                    let group = &mut sample.status.as_mut().unwrap().groups[0];
+                    let group = &mut sample.status.as_mut().map(std::sync::Arc::make_mut).unwrap().groups[0];
                     (group.term, group.leader) = (2, sample.node == "n2");
                 }
                 _ => {}

@@ -190,7 +190,7 @@ impl ReactionRecorder {
                     requested: Some(poll),
                     system: self.system.clone(),
                     node: NODES[node].to_owned(),
-                    status: reported,
+                    status: reported.map(Into::into),
                 }));
             }
             self.clock.sleep(POLL_INTERVAL).await;

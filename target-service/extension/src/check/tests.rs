@@ -127,7 +127,7 @@ const INCONCLUSIVE: &[Mutation] = &[
     ("consensus", |events| {
         for event in events {
             if let Event::Observed(observed) = event {
-                for group in observed.status.iter_mut().flat_map(|status| &mut status.groups) {
+                for group in observed.status_mut().into_iter().flat_map(|status| &mut status.groups) {
                     group.digest = 0;
                 }
             }

@@ -37,7 +37,7 @@ pub(super) async fn record(
             requested: Some(polled_at),
             system: system.to_owned(),
             node,
-            status,
+            status: status.map(Into::into),
         }));
     }
 }

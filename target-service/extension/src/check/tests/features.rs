@@ -184,3 +184,36 @@ fn devices_see_one_growing_sequence_of_pins() {
         );
     }
 }
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(100))]
+
+    /// The service stores an item between its offer and acknowledgement, and expires it `error` ms late.
+    #[test]
+    fn expiry_verdicts_follow_the_known_truth(
+        stored in 1000..=2000_u64,
+        ttl in 10_000..30_000_u64,
+        error in prop_oneof![-8000..-2000_i64, -490..490_i64, 2000..8000_i64],
+        gap in 100..450_usize,
+    ) {
+        let expires = (stored + ttl).strict_add_signed(error);
+        let reads = Vec::from_iter((2000..45_000).step_by(gap).map(|at| (at, (at + 5 < expires).then_some(7))));
+        for (check, is_wrong) in [("early-expiry", error < -500), ("late-expiry", error > 500)] {
+            expect(if is_wrong { Verdict::Fail } else { Verdict::Pass }, check, &item(Some(ttl), &reads));
+        }
+    }
+
+    /// After each change, another device reads from a replica that is some versions behind.
+    #[test]
+    fn pin_verdicts_follow_the_known_truth(lags in prop::collection::vec(prop_oneof![9 => Just(0_u64), 1 => 1..4_u64], 1..12)) {
+        let (user, chats) = (1, |version| Vec::from_iter(0..version));
+        let seen = |device, version, offered| Pins { user, device, version, chats: chats(version), offered };
+        let changes = (1_u64..).zip(&lags).flat_map(|(version, lag)| [
+            (version * 100, PinsOffered { user, version, chats: chats(version) }),
+            (version * 100 + 20, seen(1, version, Some(version))),
+            (version * 100 + 40, seen(2, version.saturating_sub(*lag), None)),
+        ]);
+        let truth = if lags.iter().all(|lag| *lag == 0) { Verdict::Pass } else { Verdict::Fail };
+        expect(truth, "pin-convergence", &Vec::from_iter(changes));
+    }
+}
