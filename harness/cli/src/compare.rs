@@ -48,6 +48,9 @@ pub(crate) struct Args {
     /// Compare only this metric, such as `downtime` or `time_to_first_success`; can be repeated
     #[arg(long = "metric", value_name = "NAME")]
     metrics: Vec<String>,
+    /// Exit with 5 unless every run of B passed, and each scenario has enough readings of each metric
+    #[arg(long)]
+    strict: bool,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -120,7 +123,26 @@ pub(crate) fn main(args: &Args) -> Ended {
         Format::Json => out_json(&comparison.document()),
     }
     let worse = comparison.is_worse().then_some(Exit::Budget);
-    Ok(Exit::worst(worse.into_iter().chain([exit_a, exit_b])))
+    let own = worse.or_else(|| exit_for_strict(args, &a, &b, &comparison));
+    Ok(Exit::worst(own.into_iter().chain([exit_a, exit_b])))
+}
+
+/// With `--strict`, prints what `comparison` leaves open and returns the exit code for it.
+fn exit_for_strict(args: &Args, a: &Readings, b: &Readings, comparison: &report::Comparison) -> Option<Exit> {
+    let is_uncovered = |scenario: &&String| {
+        let own = comparison.metrics.iter().filter(|it| it.key.scenario == **scenario);
+        let names = Vec::from_iter(own.map(|it| it.key.metric().trim_end_matches("_ms")));
+        names.is_empty() || args.metrics.iter().any(|it| !names.contains(&it.as_str()))
+    };
+    let gap = match a.runs.keys().chain(b.runs.keys()).find(is_uncovered) {
+        _ if !args.strict => return None,
+        _ if b.excluded + b.inconclusive + b.failed > 0 => "not every run of B passed".to_owned(),
+        Some(scenario) => format!("{scenario} does not have each metric on both sides"),
+        None if comparison.is_inconclusive() => "there are too few readings; raise --repeat".to_owned(),
+        None => return None,
+    };
+    note(&format!("inconclusive with --strict: {gap}"));
+    Some(Exit::Inconclusive)
 }
 
 /// Compares verdicts and loss, and the times too if the outages were repeated.
@@ -141,8 +163,13 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
         Ok(readings)
     };
     let is_repeated = |card: &Scorecard| card.rows.windows(2).any(|it| it[0].outage == it[1].outage);
-    let times = match !args.metrics.is_empty() || (is_repeated(a) && is_repeated(b)) {
-        true => Some(report::compare(&read(&dirs[0], a)?, &read(&dirs[1], b)?, &args.metrics)),
+    let times = match args.strict || !args.metrics.is_empty() || (is_repeated(a) && is_repeated(b)) {
+        true => {
+            let (a, b) = (read(&dirs[0], a)?, read(&dirs[1], b)?);
+            let times = report::compare(&a, &b, &args.metrics);
+            exits.extend(exit_for_strict(args, &a, &b, &times));
+            Some(times)
+        }
         false => None,
     };
     let is_worse = exits.contains(&Exit::Budget) || times.as_ref().is_some_and(|it| it.is_worse());
@@ -221,6 +248,7 @@ mod tests {
             a: a.to_owned(),
             b: b.to_owned(),
             mitigation: false,
+            strict: false,
             metrics: metrics.iter().map(|name| (*name).to_owned()).collect(),
             format: Format::Json,
         })
@@ -249,6 +277,44 @@ mod tests {
             .find(|line| line.contains("send downtime"))
             .expect("a line");
         assert!(line.contains("+2.0") && line.ends_with("worse"), "{table}");
+    }
+
+    #[test]
+    fn strict_needs_passing_runs_and_every_metric() {
+        let dir = tempfile::tempdir().unwrap();
+        runs_in(dir.path(), 1000, 5);
+        let a = Readings {
+            inconclusive: 0,
+            failed: 0,
+            ..readings(dir.path()).unwrap().0
+        };
+        for (metric, failed, excluded, passes) in [
+            ("downtime", 0, 0, true),
+            ("downtime", 1, 0, false),
+            ("downtime", 0, 1, false),
+            ("all_clear_after_heal", 0, 0, false),
+        ] {
+            let b = Readings {
+                failed,
+                excluded,
+                ..a.clone()
+            };
+            let metrics = vec!["downtime".to_owned(), metric.to_owned()];
+            let comparison = report::compare(&a, &b, &metrics);
+            let args = Args {
+                a: PathBuf::new(),
+                b: PathBuf::new(),
+                mitigation: false,
+                strict: true,
+                metrics,
+                format: Format::Json,
+            };
+            assert_eq!(
+                exit_for_strict(&args, &a, &b, &comparison).is_none(),
+                passes,
+                "{metric} {failed} {excluded}"
+            );
+        }
     }
 
     #[test]

@@ -156,6 +156,9 @@ fn notes(a: &Readings, b: &Readings) -> Vec<String> {
         if here.excluded > 0 {
             notes.push(format!("{} runs of {name} did not complete: excluded", here.excluded));
         }
+        if here.failed > 0 {
+            notes.push(format!("{} runs of {name} failed", here.failed));
+        }
         if here.inconclusive > 0 {
             notes.push(format!("{} runs of {name} are inconclusive", here.inconclusive));
         }
@@ -179,6 +182,12 @@ impl Comparison {
     #[must_use]
     pub fn is_worse(&self) -> bool {
         self.metrics.iter().any(|metric| metric.change == Change::Worse)
+    }
+
+    /// Returns whether any metric has too few runs.
+    #[must_use]
+    pub fn is_inconclusive(&self) -> bool {
+        self.metrics.iter().any(|metric| metric.change == Change::Inconclusive)
     }
 
     /// Formats the comparison as a table, followed by totals and caveats.

@@ -123,6 +123,8 @@ pub struct Readings {
     pub excluded: usize,
     /// Number of included runs that were inconclusive (exit code 5).
     pub inconclusive: usize,
+    /// Number of included runs that exceeded a budget or violated a check.
+    pub failed: usize,
     /// The distinct values of each version field across the runs.
     pub versions: BTreeMap<String, BTreeSet<String>>,
 }
@@ -146,6 +148,7 @@ impl Readings {
             return;
         };
         self.inconclusive += usize::from(exit == Exit::Inconclusive);
+        self.failed += usize::from(matches!(exit, Exit::Budget | Exit::Violation));
         *self.runs.entry(run.scenario.clone()).or_default() += 1;
         let versions = run.versions.iter().map(|(name, value)| (name.as_str(), value));
         for (name, value) in versions.chain([("backend", &run.backend)]) {
