@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Runs coverage-guided fuzzing.
 #
-#   fuzz/run.sh TARGET [SECONDS]      fuzz one target (log, wire, scenario, history) or `all`; defaults to 60 s each
+#   fuzz/run.sh TARGET [SECONDS]      fuzz one target (log, wire, scenario, history, edn, driver) or `all`; defaults to 60 s each
 #   fuzz/run.sh TARGET again FILE     replay one input; a failed run prints this command
 #
 # Failing inputs are saved in target/fuzz/found/TARGET, and the corpus for later runs in target/fuzz/corpus/TARGET.
 # Needs a C++ compiler as well as the Rust toolchain.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
-targets=(log wire scenario history)
+targets=(log wire scenario history edn driver)
 
 usage() { sed -n '2,9s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 [ $# -ge 1 ] || usage

@@ -1,6 +1,8 @@
 //! Fuzzes the parsers with few enough seeded mutants to run with every test. `fuzz/README.md` explains how to read a
 //! failure.
 
+#[path = "../../../../fuzz/edn.rs"]
+mod edn;
 #[expect(dead_code, reason = "no corpus here is generated")]
 #[path = "../../../../fuzz/mutate.rs"]
 mod mutate;
@@ -27,8 +29,7 @@ fn scenario() {
 
 #[test]
 fn history() {
-    let seeds = mutate::files(&mutate::corpus_of("history"));
-    let mut corpus: Vec<Vec<u8>> = seeds.into_iter().map(|(_, bytes)| bytes).collect();
+    let mut corpus = seeds("history");
     // One event of each type. Mutants of a file that no longer parses would reach little code.
     let lines = include_str!("../../../../fuzz/corpus/history/all.jsonl").lines();
     let records: Vec<_> = lines.map(|line| raw::json_record(line.as_bytes())).collect();
@@ -37,4 +38,25 @@ fn history() {
     assert_eq!(read.events.len() + 1, records.len());
     corpus.push(compressed);
     mutate::smoke("history", &corpus, fuzz_read);
+}
+
+fn seeds(target: &str) -> Vec<Vec<u8>> {
+    let files = mutate::files(&mutate::corpus_of(target));
+    files.into_iter().map(|(_, bytes)| bytes).collect()
+}
+
+#[test]
+fn edn() {
+    assert!(
+        seeds("edn").iter().all(|it| edn::check(it)),
+        "a seed is no longer valid"
+    );
+    mutate::smoke("edn", &seeds("edn"), |bytes| _ = edn::check(bytes));
+}
+
+#[test]
+fn driver() {
+    use firedrill_system::driver::fuzz::converse;
+    assert_eq!(converse(&seeds("driver")[0]), Ok(()), "the seed is no longer valid");
+    mutate::smoke("driver", &seeds("driver"), |bytes| _ = converse(bytes));
 }

@@ -12,6 +12,8 @@
 mod access;
 mod client;
 pub mod conformance;
+#[cfg(feature = "testing")]
+pub mod fuzz;
 pub mod live_checks;
 mod operations;
 pub mod process;
@@ -101,8 +103,7 @@ struct State {
 }
 
 impl State {
-    fn new(name: String, log: &Path, process: Option<DriverProcess>) -> Arc<Self> {
-        let clock = RunClock::start();
+    fn new(name: String, log: &Path, process: Option<DriverProcess>, clock: RunClock) -> Arc<Self> {
         Arc::new(Self {
             name,
             log: log.to_owned(),
@@ -177,7 +178,7 @@ impl Driver {
         let name = format!("`{}`", shorten(&command.join(" ")));
         let not_started = |error| SystemError::Driver(format!("the driver {name} did not start: {error}"));
         let (process, address) = DriverProcess::spawn(command, log, namespace.as_ref()).map_err(not_started)?;
-        let state = State::new(name, log, Some(process));
+        let state = State::new(name, log, Some(process), RunClock::start());
         let Ok(Ok(address)) = tokio::time::timeout(START_TIMEOUT, address).await else {
             let what = format!("did not print its address, as `127.0.0.1:PORT`, within {START_TIMEOUT:?}");
             return Err(SystemError::Driver(state.fail_after_exit(&what).await));
@@ -214,7 +215,12 @@ impl Driver {
             nodes: self.nodes.iter().map(node).collect(),
             ..access.request().map_err(SystemError::Invalid)?
         };
-        let state = State::new(format!("{} in {}", self.state.name, remote.host), &remote.log, None);
+        let state = State::new(
+            format!("{} in {}", self.state.name, remote.host),
+            &remote.log,
+            None,
+            RunClock::start(),
+        );
         let mut stream = Some(remote.stream);
         let dial = move || std::future::ready(stream.take().ok_or(io::ErrorKind::NotConnected.into()));
         self.remotes.push(Self::configure(state, dial, request, access).await?);

@@ -1,0 +1,7 @@
+//! Fuzzes the reader of Jepsen's histories.
+#![no_main]
+
+#[path = "../edn.rs"]
+mod edn;
+
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| _ = edn::check(bytes));
