@@ -1,5 +1,5 @@
 description: ejabberd (XMPP) on three nodes, with Mnesia
-install: "scenarios/systems/install.sh in firedrill's repository"
+install: "`firedrill-install ~/servers ejabberd` (no root; in a checkout, it is in release/)"
 system:
   kind: command
   nodes: 3

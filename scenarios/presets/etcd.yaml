@@ -1,5 +1,5 @@
 description: etcd with three members and its default timing
-install: "`apt-get install etcd-server etcd-client`, or scenarios/systems/install.sh in firedrill's repository"
+install: "`apt-get install etcd-server etcd-client`, or `firedrill-install ~/servers etcd` (no root; in a checkout, it is in release/)"
 system:
   kind: command
   nodes: 3

@@ -1,5 +1,5 @@
 description: A MongoDB replica set of three, with the official client's own failover
-install: "`micromamba install -c conda-forge mongodb`, or scenarios/systems/install.sh in firedrill's repository"
+install: "`micromamba install -c conda-forge mongodb`, or `firedrill-install ~/servers mongodb` (no root; in a checkout, it is in release/)"
 system:
   kind: command
   nodes: 3

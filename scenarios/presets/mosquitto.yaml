@@ -1,5 +1,5 @@
 description: One Mosquitto broker, with persistent MQTT sessions
-install: "`apt-get install mosquitto`, or scenarios/systems/install.sh in firedrill's repository"
+install: "`apt-get install mosquitto`, or `firedrill-install ~/servers mosquitto` (no root; in a checkout, it is in release/)"
 system:
   kind: command
   nodes: 1
@@ -10,7 +10,7 @@ system:
     - -ec
     - |
       cat > "{dir}/mosquitto.conf" <<EOF
-      listener {port:client} 127.0.0.1
+      listener {port:client} $(echo {listen:client} | cut -d: -f1)
       allow_anonymous true
       set_tcp_nodelay true
       # Otherwise a broker that root starts changes its user, and cannot write to its disk.

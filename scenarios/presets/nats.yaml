@@ -1,5 +1,5 @@
 description: NATS JetStream with a stream replicated on three servers
-install: "`apt-get install nats-server`, or scenarios/systems/install.sh in firedrill's repository"
+install: "`apt-get install nats-server`, or `firedrill-install ~/servers nats` (no root; in a checkout, it is in release/)"
 system:
   kind: command
   nodes: 3
@@ -7,15 +7,20 @@ system:
   peers: "nats://{address:peer}"
   # Settings for the `jetstream` block of the configuration file, such as `sync_interval: always`.
   env: { JETSTREAM: "" }
-  init: [sh, -c, 'echo "jetstream {{ $JETSTREAM }}" > "{dir}/nats.conf"']
+  init:
+    - sh
+    - -c
+    - |
+      cat > "{dir}/nats.conf" <<END
+      listen: "{listen:client}"
+      http: "{listen:monitor}"
+      jetstream {{ $JETSTREAM }}
+      END
   command:
     - nats-server
     - --config={dir}/nats.conf
     - --server_name={name}
     - --store_dir={disk}
-    - --addr=127.0.0.1
-    - --port={port:client}
-    - --http_port={port:monitor}
     - --cluster_name=firedrill
     - --cluster=nats://{listen:peer}
     - --cluster_advertise={address:peer}

@@ -1,7 +1,8 @@
 description: PostgreSQL on three nodes with Patroni's failover, a synchronous standby and etcd beside each
-install: "`apt-get install patroni postgresql etcd-server`, or scenarios/systems/install.sh in firedrill's repository"
+install: "`firedrill-install ~/servers patroni` (no root; in a checkout, it is in release/)"
 system:
   kind: command
+  requires: [etcd, initdb, postgres, patronictl, unshare]
   nodes: 3
   # With its API open, a node counts as running while Patroni restarts PostgreSQL.
   ports: [client, api]

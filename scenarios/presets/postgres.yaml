@@ -1,7 +1,8 @@
 description: PostgreSQL with a primary and two standbys, of which one must confirm each commit
-install: "`micromamba install -c conda-forge postgresql`, or scenarios/systems/install.sh in firedrill's repository"
+install: "`micromamba install -c conda-forge postgresql`, or `firedrill-install ~/servers postgres` (no root; in a checkout, it is in release/)"
 system:
   kind: command
+  requires: [initdb, pg_basebackup, unshare]
   nodes: 3
   listens: { client: 5432 }
   peers: "{name}"

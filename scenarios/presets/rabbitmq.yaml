@@ -1,5 +1,5 @@
 description: RabbitMQ with a quorum queue on three nodes
-install: "`micromamba install -c conda-forge rabbitmq-server`, or scenarios/systems/install.sh in firedrill's repository"
+install: "`micromamba install -c conda-forge rabbitmq-server`, or `firedrill-install ~/servers rabbitmq` (no root; in a checkout, it is in release/)"
 system:
   kind: command
   nodes: 3

@@ -1,7 +1,8 @@
 description: Valkey with one primary, one replica and three sentinels
-install: "`micromamba install -c conda-forge valkey-server`, or scenarios/systems/install.sh in firedrill's repository"
+install: "`micromamba install -c conda-forge valkey-server`, or `firedrill-install ~/servers valkey` (no root; in a checkout, it is in release/)"
 system:
   kind: command
+  requires: [valkey-cli]
   nodes: [n1, n2, s1, s2, s3]
   peers: "{name}:{address:client}"
   env:

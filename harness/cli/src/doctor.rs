@@ -7,17 +7,22 @@ use std::{
     time::Duration,
 };
 
+use firedrill::{plan, scenario, system};
 use firedrill_backend as backend;
 use firedrill_backend::disk;
 use firedrill_core::base::{Exit, millis, sync_times};
 use serde::Serialize;
 
 use self::Status::{Missing, Optional, Warning};
-use crate::output::{Format, out, out_json};
+use crate::{
+    error::{Ended, fail},
+    output::{Format, colour, out, out_json},
+};
 
 const EXAMPLES: &str = "\
 Examples:
   firedrill doctor
+  firedrill doctor --system nats            also say what to install to run a preset, or the system in a file, as processes
   firedrill doctor --dir /mnt/fast          measure fsync where runs will be written
 
 Exits with 0 if scenarios can run on the process backend, and with 4 otherwise.";
@@ -26,6 +31,9 @@ Exits with 0 if scenarios can run on the process backend, and with 4 otherwise."
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
+    /// Also check the programs of this system
+    #[arg(long, value_name = "FILE_OR_PRESET")]
+    system: Option<String>,
     /// Directory in which to measure fsync
     #[arg(long, default_value = ".")]
     dir: PathBuf,
@@ -75,15 +83,37 @@ fn met_if(is_met: bool, found: String) -> Found {
     if is_met { Ok(found) } else { Err(found) }
 }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    let checks = checks(&args.dir);
+pub(crate) fn main(args: &Args) -> Ended {
+    let of_system = args.system.as_deref().map(system_checks).transpose()?;
+    let checks = [checks(&args.dir), of_system.unwrap_or_default()].concat();
     if args.format == Format::Json {
         out_json(&checks);
     } else {
         checks.iter().for_each(|check| out(&line(check)));
     }
     let missing = checks.iter().any(|check| check.status == Status::Missing);
-    if missing { Exit::Capability } else { Exit::Pass }
+    Ok(if missing { Exit::Capability } else { Exit::Pass })
+}
+
+/// Checks what a run on the system `name` would. A run stops at the first obstacle, so the programs are listed apart.
+fn system_checks(name: &str) -> Ended<Vec<Check>> {
+    let alone = scenario::system_alone(name).or_else(|error| fail(Exit::Invalid, error.render(colour())))?;
+    let plan = plan::plan(&alone, None, "process").or_else(|error| fail(error.exit(), format!("{name}: {error}")))?;
+    let [server, driver] =
+        [system::missing, system::missing_driver].map(|missing| plan.systems.iter().find_map(missing));
+    let other = plan::missing(&plan).filter(|it| !server.iter().chain(&driver).any(|known| known == it));
+    let programs = [("server", server), ("client", driver)].map(|(part, missing)| {
+        check(
+            part,
+            missing.map_or_else(|| Ok(format!("installed for {name}")), Err),
+            Missing,
+            "",
+        )
+    });
+    Ok(programs
+        .into_iter()
+        .chain(other.map(|why| check("requirements", Err(why), Missing, "")))
+        .collect())
 }
 
 fn line(check: &Check) -> String {
@@ -125,11 +155,6 @@ fn checks(dir: &Path) -> Vec<Check> {
         ports(),
         descriptors(),
         fsync(dir),
-        server("etcd", "required for etcd scenarios; the Debian package is etcd-server"),
-        server(
-            "redis-server",
-            "required for Redis scenarios that do not use containers; the Debian package is redis-server",
-        ),
         docker(),
         check(
             "docker-compose",
@@ -227,10 +252,6 @@ fn first_line(program: &str, args: &[&str]) -> Found {
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
-fn server(program: &'static str, remedy: &'static str) -> Check {
-    check(program, first_line(program, &["--version"]), Optional, remedy)
-}
-
 fn docker() -> Check {
     let (found, remedy) = match backend::find("docker").map(|backend| (backend.missing)(&[])) {
         None => (
@@ -256,7 +277,7 @@ mod tests {
     fn all_checks_report_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let checks = checks(dir.path());
-        assert_eq!(checks.len(), 13);
+        assert_eq!(checks.len(), 11);
         for check in &checks {
             assert!(!check.found.is_empty(), "{check:?}");
             assert!(

@@ -55,12 +55,10 @@ violated check.";
 
 const EXAMPLES: &str = "\
 Start here:
-  firedrill run scenarios/outages/whatsapp-2014-vlan.yaml
-                                            reproduce the 2014 WhatsApp outage
+  firedrill run whatsapp-2014-vlan          reproduce the 2014 WhatsApp outage
   firedrill doctor                          check this machine's prerequisites
   firedrill list scenarios                  list the available scenarios
-  firedrill plan scenarios/chat/fault/leader-kill.yaml
-                                            show the timeline without running it
+  firedrill plan leader-kill                show the timeline without running it
   firedrill explain leader-kill             describe a scenario, fault, check or metric
   firedrill new my-drill                    create a commented scenario file
 
@@ -179,7 +177,7 @@ fn dispatch(command: Command) -> error::Ended {
         Command::Explain(args) => explain::main(&args),
         Command::Heal(args) => heal::main(&args),
         Command::Agent(args) => agent::main(&args),
-        Command::Doctor(args) => Ok(doctor::main(&args)),
+        Command::Doctor(args) => doctor::main(&args),
         Command::Driver(command) => driver::main(command),
         #[cfg(feature = "kubernetes")]
         Command::Kubernetes(command) => Ok(kubernetes::main(command)),

@@ -120,6 +120,9 @@ pub struct CommandSpec {
     /// The command that installs the program, shown if it is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub install: Option<String>,
+    /// Further programs that the nodes' scripts need.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub requires: Vec<String>,
     /// The settings of the nodes' containers, if a test supplies them.
     #[serde(skip)]
     pub template: Option<ContainerTemplate>,

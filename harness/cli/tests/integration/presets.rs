@@ -63,6 +63,33 @@ fn new_scenario_of_each_preset_says_how_to_install_its_server() {
     }
 }
 
+#[test]
+fn doctor_names_each_missing_program_until_all_are_installed() {
+    let bench = Bench::new();
+    bench.write(
+        "ours.yaml",
+        "system: { preset: nats, driver: [our-driver], requires: [our-tool] }",
+    );
+    let doctor = |system| {
+        bench
+            .firedrill(&["doctor", "--system", system])
+            .env("PATH", bench.path(""))
+            .output()
+            .unwrap()
+    };
+    assert_output(
+        &doctor("ours.yaml"),
+        4,
+        &["firedrill-install ~/servers nats", "`our-driver`"],
+    );
+    for program in ["nats-server", "our-tool", "our-driver", "sh"] {
+        assert_output(&doctor("ours.yaml"), 4, &[&format!("`{program}`, which")]);
+        std::os::unix::fs::symlink("/bin/sh", bench.path(program)).unwrap();
+    }
+    assert_output(&doctor("ours.yaml"), 0, &["installed for ours.yaml"]);
+    assert_output(&doctor("nast"), 3, &["nats"]);
+}
+
 const OUTAGE: &str = "\
 version: 2
 name: outage

@@ -99,6 +99,7 @@ fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec 
         command: own.command.clone().unwrap_or_default(),
         image: own.image.clone(),
         install: own.install.clone(),
+        requires: own.requires.clone().unwrap_or_default(),
         template: None,
         volumes: own.volumes.clone().unwrap_or_default(),
         listens: own.listens.clone().unwrap_or_default(),

@@ -23,6 +23,8 @@ pub struct CommandEntry {
     pub image: Option<String>,
     /// command: the command that installs the program, shown if it is missing.
     pub install: Option<String>,
+    /// command: further programs that the nodes' scripts need on the host. A run does not start without them.
+    pub requires: Option<Vec<String>>,
     /// command: with `image`, host files and directories to mount, keyed by container path, such as `{ /data:
     /// "{dir}/data" }`. Placeholders: `{name}`, `{index}`, `{zone}` and `{dir}`. A missing path is created as a
     /// directory. Paths outside the run's directory are read-only unless `use_existing` lists them.

@@ -61,8 +61,10 @@ pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
     }
     let program = driver.command.first()?;
     let remedy = match program.as_str() {
-        "firedrill-driver" => "in firedrill's repository, run `cargo install --path drivers`",
-        "firedrill-driver-mongodb" => "in firedrill's repository, run `pip install './python[mongodb]'`",
+        "firedrill-driver" => {
+            "it comes with firedrill's packages; in its repository, run `cargo install --locked --path drivers`"
+        }
+        "firedrill-driver-mongodb" => "run `firedrill-install ~/servers mongodb`, and add ~/servers/bin to PATH",
         _ => "install it, or give its path",
     };
     let is_missing = find_program(program).is_none();
@@ -95,7 +97,19 @@ pub fn missing_for_clock_faults(spec: &SystemSpec) -> Option<String> {
 }
 
 fn missing_program(system: &str, command: &CommandSpec) -> Option<String> {
-    let program = first_missing_program(command, |program| find_program(program).is_some())?;
+    let program = first_missing_program(command, |program| find_program(program).is_some());
+    let mut required = command.requires.iter().map(String::as_str);
+    let Some(program) = program else {
+        let program = required.find(|program| find(program).is_none())?;
+        let how = command
+            .install
+            .as_ref()
+            .map(|how| format!(". The server's own tools come with: {}", how.trim()));
+        return Some(format!(
+            "system `{system}` needs the program `{program}`, which is not in PATH; install it{}",
+            how.unwrap_or_default()
+        ));
+    };
     let remedy = INSTALL
         .iter()
         .find(|(name, _)| *name == program)
@@ -106,8 +120,11 @@ fn missing_program(system: &str, command: &CommandSpec) -> Option<String> {
     let or = containers.map_or_else(String::new, |it| {
         format!("; or use `--backend {}`, which runs it from the image", it.name)
     });
+    // Debian puts servers there, and leaves it out of an ordinary user's PATH.
+    let nearby = find(&format!("/usr/sbin/{program}"))
+        .map_or("", |_| "; or use the one in /usr/sbin: `export PATH=$PATH:/usr/sbin`");
     Some(format!(
-        "system `{system}` needs the program `{program}`, which is not installed; {remedy}{or}"
+        "system `{system}` needs the program `{program}`, which is not installed; {remedy}{nearby}{or}"
     ))
 }
 
