@@ -141,3 +141,34 @@ fn row(outage: &str, outcome: Option<&Outcome>, batch_dir: &Path) -> ScorecardRo
         Err(error) => ScorecardRow::without_run(outage, OutageVerdict::Inconclusive, error.to_string()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outage_that_applies_and_did_not_pass_fails_the_batch() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("ours.yaml");
+        fs::write(&file, "system: { preset: etcd, nodes: [a, b, c] }").unwrap();
+        let outage = "version: 2\nname: x\ndescription: X.\nsystem: { preset: etcd }
+portable: { description: X., not_carried_over: [y], timelines: [{ steps: [{ at: 0s, kill: { node: n1 } }] }] }";
+        let outage = scenario::read("x.yaml", outage).unwrap();
+        let (invalid, _) = replay(&outage, file.to_str().unwrap(), "process", false).unwrap_err();
+        for (verdict, is_gap) in [
+            (invalid, true),
+            (OutageVerdict::Fail, true),
+            (OutageVerdict::NotApplicable, false),
+        ] {
+            let rows = vec![ScorecardRow::without_run("x", verdict, String::new())];
+            assert_eq!(
+                exit_for_gaps(&Scorecard {
+                    system: String::new(),
+                    rows
+                })
+                .is_some(),
+                is_gap
+            );
+        }
+    }
+}
