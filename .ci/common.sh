@@ -5,10 +5,10 @@ export CARGO_TARGET_DIR="${CI_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/firedrill/c
 export CARGO_INCREMENTAL=0
 # With CI set, a test whose tool is missing fails instead of being skipped.
 export CI=true
-servers=$CARGO_TARGET_DIR/servers
-PATH=$PATH:/usr/sbin:$CARGO_TARGET_DIR/tools/bin:$CARGO_TARGET_DIR/jaeger/bin:$servers/bin:$CARGO_TARGET_DIR/drivers/debug
+servers=$CARGO_TARGET_DIR/systems
+PATH=$PATH:/usr/sbin:$CARGO_TARGET_DIR/tools/bin:$CARGO_TARGET_DIR/jaeger/bin:$CARGO_TARGET_DIR/linters/bin:$servers/bin:$CARGO_TARGET_DIR/drivers/debug
 firedrill=$CARGO_TARGET_DIR/release/firedrill
-python=$CARGO_TARGET_DIR/python/bin/python
+python=$CARGO_TARGET_DIR/venv/bin/python
 
 # Stalls of a shared disk would show as outages, so runs write to memory.
 if [ -w /dev/shm ]; then export TMPDIR=/dev/shm; fi
@@ -48,8 +48,10 @@ install_tools() {
   fi
   command -v jaeger-all-in-one >/dev/null ||
     micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/jaeger" --channel conda-forge jaeger-all-in-one=1.31.0
-  scenarios/systems/install.sh "$servers"
-  [ -x "$python" ] || python3 -m venv "$CARGO_TARGET_DIR/python"
+  [ -x "$CARGO_TARGET_DIR/linters/bin/helm" ] ||
+    micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/linters" --channel conda-forge actionlint shellcheck lychee kubernetes-helm
+  release/firedrill-install "$servers"
+  [ -x "$python" ] || python3 -m venv "$CARGO_TARGET_DIR/venv"
   "$python" -m pip install --quiet --disable-pip-version-check --requirement docker/telemetry/requirements.txt './python[test]'
   docker/base-image.sh
   # The default container network may have no route to Debian's packages.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs `firedrill driver test` against servers that require TLS and a password, and with each of those wrong.
-# Usage: .ci/live_drivers.sh FIREDRILL   The servers of scenarios/systems/install.sh and firedrill-driver must be on PATH.
+# Usage: .ci/live_drivers.sh FIREDRILL   The servers of release/firedrill-install and firedrill-driver must be on PATH.
 set -euo pipefail
 firedrill=$(realpath "$1")
 cd "$(mktemp -d)"

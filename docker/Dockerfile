@@ -1,4 +1,4 @@
-# Image with firedrill and target-service. Build it with docker/image.sh, which supplies the binaries and scenarios.
+# Image with firedrill and target-service. docker/image.sh and release/build.sh supply the binaries and scenarios.
 
 # The tag moves with each Debian update. To pin the base image, use its digest from `docker images --digests`:
 #   BASE=debian@sha256:... docker/image.sh
@@ -16,7 +16,7 @@ RUN [ -z "$FAULT_TOOLS" ] || { apt-get update \
 # An unprivileged user that owns the directories for data and bootstrap permits.
 RUN useradd --system --uid 914 --no-create-home firedrill \
  && install --directory --owner firedrill --group firedrill /data /founding
-COPY firedrill target-service /usr/local/bin/
+COPY prefix /usr/local
 COPY scenarios /scenarios
 
 USER firedrill

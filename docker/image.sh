@@ -14,8 +14,9 @@ programs=${1:-target/release}
 [ $# -gt 0 ] || cargo build --release --features docker,kubernetes
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
+mkdir -p "$context/prefix/bin"
 for program in firedrill target-service; do
-  strip -o "$context/$program" "$programs/$program"
+  strip -o "$context/prefix/bin/$program" "$programs/$program"
 done
 cp -r scenarios "$context/scenarios"
 cp docker/Dockerfile "$context/"

@@ -7,7 +7,7 @@
 #   late: 10 of 200 arrived only at the next login
 #   lost: 1 of 200 never arrived, with no bounce and an empty offline store
 #
-# Needs python3, and ejabberdctl from scenarios/systems/install.sh on PATH.
+# Needs python3, and ejabberdctl from release/firedrill-install on PATH.
 set -euo pipefail
 dir=$(mktemp -d)
 export HOME=$dir CONFIG_DIR=$dir LOGS_DIR=$dir SPOOL_DIR=$dir/spool ERL_DIST_PORT=25210

@@ -2,5 +2,5 @@
 
 fn main() {
     // `include_dir!` notices a changed preset, but not a new one.
-    println!("cargo::rerun-if-changed=../../scenarios/presets");
+    println!("cargo::rerun-if-changed=presets");
 }

@@ -5,6 +5,7 @@ import json
 import os
 import subprocess
 import tempfile
+from importlib import metadata
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -58,15 +59,20 @@ class Controller:
     def start(cls, options=("--allow-any",), *, program=None, cwd=None):
         """Starts a private `firedrill serve` with `options`. It stops with `close`, or when this process ends.
 
-        `program` defaults to FIREDRILL_PROGRAM, or `firedrill` in PATH. Runs are written to `runs` below `cwd`.
+        `program` defaults to FIREDRILL_PROGRAM, the one in this package, or `firedrill` in PATH. Runs are written to
+        `runs` below `cwd`.
         """
-        program = program or os.environ.get("FIREDRILL_PROGRAM", "firedrill")
+        program = program or os.environ.get("FIREDRILL_PROGRAM") or _packaged_program() or "firedrill"
+        # The presets' scripts call the driver that is installed beside it.
+        path = os.pathsep.join(filter(None, [*os.get_exec_path(), os.path.dirname(program)]))
         command = [program, "serve", "--listen", "127.0.0.1:0", "--until-stdin-closes", *options]
         with tempfile.TemporaryFile("w+") as log:
             try:
-                process = subprocess.Popen(command, cwd=cwd, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log)
+                process = subprocess.Popen(
+                    command, cwd=cwd, env=dict(os.environ, PATH=path), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log
+                )
             except OSError as error:
-                raise Error(f"cannot run `{program}` ({error}); install firedrill or set FIREDRILL_PROGRAM") from None
+                raise Error(f"cannot run `{program}` ({error}); see docs/install.md, or set FIREDRILL_PROGRAM") from None
             line = process.stdout.readline().decode().strip()
             if not line.startswith("listening "):
                 process.kill()
@@ -120,6 +126,11 @@ class Controller:
 
     def __exit__(self, *_):
         self.close()
+
+
+def _packaged_program():
+    files = (file for package in metadata.distributions(name="firedrill-chaos") for file in package.files or ())
+    return next((str(file.locate().resolve()) for file in files if file.match("bin/firedrill")), None)
 
 
 def _request(method, fields):

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=../scenario.schema.json
-# Needs `etcd-3.4` and `etcd-3.5`, which install.sh in this directory provides.
+# Needs `etcd-3.4` and `etcd-3.5`, which `firedrill-install` provides.
 version: 2
 name: etcd-upgrade
 description: etcd is upgraded from 3.4 to 3.5 under load. The first member is rolled back once, and then all are upgraded.

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the faults, outages and migrations on the presets, and writes docs/systems/results.md.
 
-Needs the servers (install.sh) on PATH and the Python packages in requirements.txt. Repeat the command to continue after an
+Needs the servers (firedrill-install) on PATH and the Python packages in requirements.txt. Repeat the command to continue after an
 interruption: a run that has a verdict is kept, and so is the row of a cell without runs.
 Exits with 1 if a selected run has no verdict or an unexpected one.
 """

@@ -64,8 +64,8 @@ const MESSAGING: &str = include_str!("templates/messaging.yaml");
 const COMMAND: &str = include_str!("templates/command.yaml");
 const PRESET: &str = include_str!("templates/preset.yaml");
 const SESSIONS: &str = include_str!("templates/sessions.yaml");
-const PYTHON_DRIVER: &str = include_str!("../../../python/examples/pubsub_driver.py");
-const PYTHON_SCENARIO: &str = include_str!("../../../python/examples/pubsub_driver.yaml");
+const PYTHON_DRIVER: &str = include_str!("templates/pubsub_driver.py");
+const PYTHON_SCENARIO: &str = include_str!("templates/pubsub_driver.yaml");
 /// PostgreSQL does not fail over by itself.
 const PROMOTION: &str = "  - { at: 2s, exec: { on: { node: n2 }, command: [sh, promote] } }\n";
 
@@ -111,7 +111,7 @@ fn with_python_driver(name: &str, path: &Path) -> Ended {
     create_all(&[(path, &scenario), (&driver, PYTHON_DRIVER)])?;
     let (path, driver) = (path.display(), driver.display());
     out(&format!(
-        "next: install redis-server, and in firedrill's repository run: pip install ./python redis
+        "next: install redis-server, and the Python packages redis and firedrill-chaos (see docs/install.md)
       firedrill driver test -- python3 {driver}
       firedrill run {path}
 then: replace the calls in {driver} and the `command` in {path} with those of your system

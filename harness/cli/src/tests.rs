@@ -67,6 +67,65 @@ fn rejects_invalid_arguments() {
     assert!(Cli::try_parse_from(["firedrill", "list", "faults", "--format", "json"]).is_ok());
 }
 
+/// Returns the files below `dir`.
+fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
+    let paths = std::fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
+    paths
+        .flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] })
+        .collect()
+}
+
+#[test]
+fn commands_in_the_guides_parse_and_name_existing_files() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut files = ["docs", "target-service/docs", "scenarios"]
+        .map(|it| files_in(&root.join(it)))
+        .concat();
+    files.extend(["README.md", "CONTRIBUTING.md", "target-service/README.md"].map(|it| root.join(it)));
+    let is_plain = |word: &str, others: &str| {
+        word.chars()
+            .all(|it| matches!(it, 'a'..='z' | '0'..='9' | '-') || others.contains(it))
+    };
+    let (mut parsed, mut problems) = (0, Vec::new());
+    for page in files.iter().filter(|it| it.extension() == Some("md".as_ref())) {
+        let text = std::fs::read_to_string(page).unwrap().replace("\\\n", "");
+        let blocks = text.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+        for line in blocks.flat_map(str::lines) {
+            let mut report = |problem: String| problems.push(format!("{}: {line}: {problem}", page.display()));
+            let words = shlex::split(line).unwrap_or_default();
+            for word in words.iter().filter(|it| is_plain(it, "/._")) {
+                let dirs = [".ci/", "harness/", "kubernetes/", "python/", "release/", "scenarios/"];
+                if dirs.iter().any(|dir| word.starts_with(dir)) && !root.join(word).exists() {
+                    report(format!("there is no {word}"));
+                }
+            }
+            for command in words.split(|word| word.starts_with(['|', '&', '>'])) {
+                let command = Vec::from_iter(command.iter().map(String::as_str).skip_while(|it| it.contains('=')));
+                let ["firedrill", arguments @ ..] = &command[..] else {
+                    continue;
+                };
+                parsed += 1;
+                if let Some(error) = Cli::try_parse_from(&command).err().filter(clap::Error::use_stderr) {
+                    report(error.to_string());
+                }
+                if let ["run" | "plan" | "explore", name, ..] = arguments
+                    && is_plain(name, "")
+                    && !name.starts_with('-')
+                    && *name != scenarios::CATALOGUE
+                    && !files.iter().any(|it| it.ends_with(format!("{name}.yaml")))
+                {
+                    report(format!("there is no scenario {name}"));
+                }
+            }
+        }
+    }
+    assert!(
+        problems.is_empty() && parsed > 50,
+        "{parsed} commands:\n{}",
+        problems.join("\n")
+    );
+}
+
 #[test]
 fn every_listed_name_can_be_explained() {
     for name in explain::names() {

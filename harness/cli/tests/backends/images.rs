@@ -27,17 +27,15 @@ struct Tag(String);
 impl Tag {
     fn build() -> Self {
         let dir = tempfile::tempdir().unwrap();
+        let bin = dir.path().join("prefix/bin");
+        fs::create_dir_all(&bin).unwrap();
         let mut strip = Command::new("strip");
-        strip.arg("-o").arg(dir.path().join("firedrill"));
+        strip.arg("-o").arg(bin.join("firedrill"));
         assert!(strip.arg(env!("CARGO_BIN_EXE_firedrill")).status().unwrap().success());
         // Cargo does not provide the binary of another package, and this one contains the same node.
-        fs::write(
-            dir.path().join("target-service"),
-            "#!/bin/sh\nexec firedrill __node \"$@\"\n",
-        )
-        .unwrap();
+        fs::write(bin.join("target-service"), "#!/bin/sh\nexec firedrill __node \"$@\"\n").unwrap();
         for program in ["firedrill", "target-service"] {
-            fs::set_permissions(dir.path().join(program), fs::Permissions::from_mode(0o755)).unwrap();
+            fs::set_permissions(bin.join(program), fs::Permissions::from_mode(0o755)).unwrap();
         }
         fs::create_dir(dir.path().join("scenarios")).unwrap();
         fs::copy(DOCKERFILE, dir.path().join("Dockerfile")).unwrap();

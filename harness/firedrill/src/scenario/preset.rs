@@ -18,7 +18,7 @@ use super::{
     rules::Driver,
 };
 
-static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../scenarios/presets");
+static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/presets");
 
 /// The sections besides `system` for which a preset can give defaults.
 const DEFAULTS: [&str; 6] = [

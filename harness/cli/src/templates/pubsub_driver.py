@@ -1,0 +1,1 @@
+../../../../python/examples/pubsub_driver.py
