@@ -4,4 +4,6 @@
 #[path = "../edn.rs"]
 mod edn;
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| _ = edn::check(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
+    edn::check(bytes);
+});
