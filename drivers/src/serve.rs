@@ -39,7 +39,8 @@ use crate::{
 pub const BUFFER: usize = 4096;
 /// The longest that one call may take. firedrill repeats SetUp and Drain.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-const READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// firedrill cancels a read sooner, after a time that grows with the log.
+const READ_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The pause before the consumer tries the next node.
 const FAILOVER_PAUSE: Duration = Duration::from_millis(50);
 

@@ -210,9 +210,10 @@ pub trait OpClient: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the timeout of one call of [`OpClient::read`].
-    fn read_timeout(&self) -> Duration {
-        Duration::from_secs(3)
+    /// Returns the timeout of one call of [`OpClient::read`], after `puts` puts to all logs. By default it is 3 s, and
+    /// 1 ms for each put.
+    fn read_timeout(&self, puts: u64) -> Duration {
+        Duration::from_secs(3 + puts / 1000)
     }
 
     /// Appends an item and returns its position in the log, if the system reports one.

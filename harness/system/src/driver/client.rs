@@ -196,8 +196,8 @@ impl OpClient for Client {
         self.driver.features.reads
     }
 
-    fn read_timeout(&self) -> Duration {
-        READ_TIMEOUT
+    fn read_timeout(&self, puts: u64) -> Duration {
+        READ_TIMEOUT + Duration::from_secs(puts / 1000)
     }
 
     fn consumer(&self) -> Option<Arc<dyn Consumer>> {

@@ -239,7 +239,7 @@ impl OpClient for ClosureClient {
         self.closures.reads_back()
     }
 
-    fn read_timeout(&self) -> Duration {
+    fn read_timeout(&self, _puts: u64) -> Duration {
         self.closures.read_timeout
     }
 

@@ -17,7 +17,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -92,6 +92,8 @@ struct Shared {
     register_keys: Mutex<Vec<String>>,
     /// Whether a read of a log has completed during the load.
     has_read: AtomicBool,
+    /// The number of puts so far, which bounds the length of a log.
+    puts: AtomicU64,
 }
 
 impl ItemWorkload {
@@ -140,6 +142,7 @@ impl ItemWorkload {
             probes,
             register_keys: Mutex::default(),
             has_read: AtomicBool::new(false),
+            puts: AtomicU64::new(0),
         };
         Ok(Self {
             executor,
@@ -313,7 +316,7 @@ impl Shared {
 
     /// Reads a whole log, without the canaries.
     async fn read_items(&self, log: &str) -> Result<Vec<ReadItem>, String> {
-        let timeout = self.client.read_timeout();
+        let timeout = self.client.read_timeout(self.puts.load(Ordering::Relaxed));
         let timed_out = format!("no result within {timeout:?}");
         let mut items = self
             .retry(timeout, timed_out, || self.client.read(log, timeout))

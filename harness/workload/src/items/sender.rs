@@ -1,6 +1,10 @@
 //! Generates and dispatches the item workload's scheduled operations.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use firedrill_core::{
     base::Nanos,
@@ -291,6 +295,7 @@ async fn perform(shared: &Shared, intent: &Intent, call: &Call, policy: &Attempt
     // The engine records the outcome.
     match call {
         Call::Put(put) => {
+            shared.puts.fetch_add(1, Ordering::Relaxed);
             let deliveries = shared.deliveries.as_deref();
             // The delivery can precede the acknowledgement.
             deliveries.inspect(|it| it.expect(put, intent.intended));

@@ -191,3 +191,32 @@ async fn generator_sheds_only_a_large_backlog_and_records_every_operation() {
     let is_explained = |it: &&Operation| !it.probe && it.error.as_deref() == Some("behind_schedule");
     assert!(shed.iter().all(is_explained));
 }
+
+/// A client whose reads take ten seconds.
+struct SlowRead;
+
+#[async_trait]
+impl OpClient for SlowRead {
+    async fn put(&self, _put: &Put, _route: &Route) -> AttemptResult<Option<u64>> {
+        AttemptResult::ok(None, None)
+    }
+    async fn fence(&self, _timeout: Duration) -> AttemptResult<()> {
+        AttemptResult::ok((), None)
+    }
+    async fn read(&self, _log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
+        RunClock::start_virtual().sleep(Duration::from_secs(10)).await;
+        AttemptResult::ok(Vec::new(), None)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn final_read_has_more_time_after_more_puts() {
+    for (seconds, complete) in [(10, 0), (100, 1)] {
+        let clock = RunClock::start_virtual();
+        let (mut workload, _) = workload(vec![load(Class::Put, 1, false)], Arc::new(SlowRead), clock);
+        workload.start().await.expect("started");
+        clock.sleep(Duration::from_secs(seconds)).await;
+        workload.stop_sending().await;
+        assert_eq!(workload.read_back().await.complete, complete);
+    }
+}
