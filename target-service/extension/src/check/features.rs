@@ -43,9 +43,9 @@ register_checker!(FeatureCheck {
 });
 register_checker!(FeatureCheck {
     name: "file-integrity",
-    description: "an acknowledged file can be downloaded, with the hash that it was uploaded with",
+    description: "an acknowledged file can be downloaded, with the hash that it was uploaded with, and an upload keeps its acknowledged chunks",
     classes: &[class::FILE],
-    rule: while_alive,
+    rule: files,
 });
 register_checker!(FeatureCheck {
     name: "decryption",
@@ -207,8 +207,44 @@ impl Item<'_> {
 }
 
 fn while_alive(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
-    tally.if_not_exercised("nothing was read in its lifetime");
     items(Age::Alive, evidence, tally);
+}
+
+fn files(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
+    while_alive(evidence, tally);
+    let mut progress: BTreeMap<u64, (u32, &FeatureEvent)> = BTreeMap::new();
+    for &event in &evidence.events {
+        let (item, chunks) = match event.observed {
+            Observation::Offered { item, .. } => {
+                progress.insert(item, (0, event));
+                continue;
+            }
+            Observation::Uploaded { item, chunks } => (item, chunks),
+            _ => continue,
+        };
+        let before = progress.insert(item, (chunks.unwrap_or(0), event));
+        let Some((acknowledged, _)) = before.filter(|it| !evidence.may_be_undone(it.1, event)) else {
+            continue;
+        };
+        let at = || timestamp(event.at);
+        tally.add_assertions(1);
+        match chunks {
+            // The response that said so may have been lost.
+            None => tally.inconclusive(|| {
+                format!(
+                    "the upload of file {item} is gone ({}), perhaps for lack of space",
+                    at()
+                )
+            }),
+            Some(left) if left < acknowledged => tally.violated(event.at, || {
+                format!(
+                    "file {item} had {acknowledged} acknowledged chunks, but {left} are left ({})",
+                    at()
+                )
+            }),
+            Some(_) => {}
+        }
+    }
 }
 
 fn after_expiry(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
@@ -217,7 +253,7 @@ fn after_expiry(evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
 }
 
 fn items(age: Age, evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
-    let mut items = BTreeMap::new();
+    let (mut items, mut judged_ttls) = (BTreeMap::new(), BTreeSet::new());
     for &event in &evidence.events {
         let (item, judged) = match &event.observed {
             &Observation::Offered { item, hash, ttl_ms } => {
@@ -251,6 +287,7 @@ fn items(age: Age, evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
             continue;
         };
         tally.add_assertions(1);
+        judged_ttls.extend(items.get(item).map(|it| it.ttl));
         if let Some(problem) = problem {
             tally.violated(event.at, || {
                 format!("{} item {item} {problem} ({})", event.class, timestamp(event.at))
@@ -262,6 +299,12 @@ fn items(age: Age, evidence: &Evidence<'_>, tally: &mut CheckAccumulator) {
     }
     if let Some((item, _)) = items.iter().find(|it| it.1.acknowledged.is_some() && !it.1.was_read) {
         tally.inconclusive(|| format!("item {item} was acknowledged, but never read"));
+    }
+    let is_unjudged = |it: &Item<'_>| age == Age::Alive && it.acknowledged.is_some() && !judged_ttls.contains(&it.ttl);
+    if let Some((item, _)) = items.iter().find(|it| is_unjudged(it.1)) {
+        tally.inconclusive(|| {
+            format!("neither item {item} nor any like it was read in its lifetime; raise the load's rate")
+        });
     }
 }
 

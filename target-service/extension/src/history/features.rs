@@ -30,6 +30,8 @@ pub enum Observation {
     Offered { item: u64, hash: u64, ttl_ms: Option<u64> },
     /// The service has accepted all of an item.
     Acknowledged { item: u64 },
+    /// The service holds the first `chunks` of a file. `None` means that it has no such file, and never said that its disk was full.
+    Uploaded { item: u64, chunks: Option<u32> },
     /// A device asked for an item. `hash` is `None` if it was gone.
     Read { item: u64, hash: Option<u64> },
     /// A device got a message that it could not decrypt.

@@ -63,12 +63,12 @@ fn item(ttl_ms: Option<u64>, reads: &[(u64, Option<u64>)]) -> Vec<(u64, Observat
 fn expiry_lies_between_those_of_the_offer_and_the_acknowledgement() {
     use Verdict::{Fail, NotExercised, Pass, Unknown};
     for (reads, early, late) in [
-        (&[(5490, None)][..], NotExercised, Pass),
+        (&[(5490, None)][..], Unknown, Pass),
         (&[(5489, None)], Fail, NotExercised),
         (&[(7500, Some(7))], Pass, NotExercised),
-        (&[(7501, Some(7))], NotExercised, Fail),
+        (&[(7501, Some(7))], Unknown, Fail),
         (&[(6000, None), (6005, Some(7))], Pass, Pass),
-        (&[(6000, None), (6011, Some(7))], NotExercised, Fail),
+        (&[(6000, None), (6011, Some(7))], Unknown, Fail),
         (&[], Unknown, Unknown),
     ] {
         expect(early, "early-expiry", &item(Some(5000), reads));
@@ -106,6 +106,19 @@ fn lasting_items_must_be_read_back_unchanged() {
             },
         )],
     );
+}
+
+#[test]
+fn upload_keeps_its_acknowledged_chunks() {
+    for (left, verdict) in [
+        (Some(5), Verdict::Pass),
+        (Some(4), Verdict::Fail),
+        (None, Verdict::Unknown),
+    ] {
+        let mut events = item(None, &[(3000, Some(7))]);
+        events.extend([(1100, Some(5)), (1200, left)].map(|(ms, chunks)| (ms, Uploaded { item: 1, chunks })));
+        expect(verdict, "file-integrity", &events);
+    }
 }
 
 #[test]

@@ -8,7 +8,10 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use firedrill_core::base::{Nanos, lock};
+use firedrill_core::{
+    base::{Nanos, lock},
+    history::{Event, HarnessEvent, HarnessKind},
+};
 use firedrill_proto::chat::v1::{PostStoryRequest, SendResponse, StoriesRequest};
 use target_service::chat::validate::{STORIES_MAX, STORY_MS};
 use xxhash_rust::xxh3::xxh3_64;
@@ -20,6 +23,10 @@ use crate::{check::features::EXPIRY_TOLERANCE, history::Observation};
 const CYCLE: u64 = 4;
 /// After this many, the load only reads.
 const ITEMS_MAX: u64 = 20_000;
+/// The final reads wait for the expiry of items that last no longer than this.
+const AWAITED_TTL_MAX: Duration = Duration::from_secs(120);
+/// One step of that wait.
+const WAIT_STEP: Duration = Duration::from_millis(100);
 
 pub(super) struct Expiring {
     is_story: bool,
@@ -31,8 +38,18 @@ pub(super) struct Expiring {
 #[derive(Default)]
 struct State {
     acknowledged: BTreeMap<u64, SendResponse>,
-    /// The reads that are planned, by user and time.
-    due: BTreeSet<(u64, Nanos, u64)>,
+    /// The reads that are planned, by time and item.
+    due: BTreeSet<(Nanos, u64)>,
+    /// Selects the device that views a story.
+    reads: u64,
+}
+
+impl State {
+    /// Returns the item of the earliest planned read, if that is due.
+    fn take_due(&mut self, now: Nanos) -> Option<u64> {
+        self.due.first().filter(|it| it.0 <= now)?;
+        self.due.pop_first().map(|it| it.1)
+    }
 }
 
 impl Expiring {
@@ -89,14 +106,20 @@ impl Expiring {
             devices.now().plus(Duration::from_millis(self.ttl_ms)),
         );
         state.acknowledged.insert(number, sent);
-        state.due.extend(
-            [expiry.minus(EXPIRY_TOLERANCE * 2), expiry.plus(EXPIRY_TOLERANCE)]
-                .map(|at| (number % devices.users, at, number)),
-        );
+        state
+            .due
+            .extend([expiry.minus(EXPIRY_TOLERANCE * 2), expiry.plus(EXPIRY_TOLERANCE)].map(|at| (at, number)));
         Ok(())
     }
 
-    async fn read(&self, devices: &Devices, reader: u64, (number, sent): (u64, SendResponse)) -> Called {
+    async fn read(&self, devices: &Devices, number: u64) -> Called {
+        let (reader, sent) = {
+            let state = &mut *lock(&self.state);
+            state.reads += 1;
+            (state.reads, state.acknowledged.get(&number).copied())
+        };
+        // The final reads have taken it.
+        let Some(sent) = sent else { return Ok(()) };
         let (item, user, began) = (devices.item(number), devices.caller(number).user, devices.now());
         let body = if self.is_story {
             let stories = devices
@@ -117,62 +140,68 @@ impl Expiring {
         Ok(())
     }
 
-    /// Returns one of the items of the user whose turn it is.
-    fn pick(&self, devices: &Devices, turn: u64) -> Option<(u64, SendResponse)> {
-        let (mut state, user) = (lock(&self.state), author(devices, turn));
-        let due = state
-            .due
-            .range((user, Nanos(0), 0)..(user, devices.now(), 0))
-            .next()
-            .copied();
-        let random = xxh3_64(&turn.to_le_bytes()) % (turn / CYCLE + 1).min(self.limit(devices));
-        let from = due.and_then(|it| state.due.take(&it)).map_or(random, |it| it.2);
-        let mut items = state.acknowledged.range(from..).chain(&state.acknowledged);
-        items
-            .find(|it| it.0 % devices.users == user)
-            .map(|(number, sent)| (*number, *sent))
+    /// Warns that the run ends before its last items expire.
+    fn warn_of_unseen_expiry(&self, devices: &Devices) {
+        let (class, seconds) = (devices.spec().class.name(), self.ttl_ms / 1000);
+        devices.chat.plan.engine.recorder.record(Event::Harness(HarnessEvent {
+            at: devices.now(),
+            kind: HarnessKind::Unconfirmed,
+            text: format!("`{class}` items last {seconds} s, so `late-expiry` did not see the last ones expire"),
+        }));
     }
 }
 
-/// Returns the user whose item operation `turn` writes or reads.
-const fn author(devices: &Devices, turn: u64) -> u64 {
-    (if turn.is_multiple_of(CYCLE) {
-        turn / CYCLE
-    } else {
-        turn - turn / CYCLE
-    }) % devices.users
-}
-
+/// An even turn writes item `turn / 2`, and an odd one reads it.
 #[async_trait]
 impl Feature for Expiring {
+    fn choose(&self, devices: &Devices, number: u64) -> u64 {
+        let (mut state, latest) = (lock(&self.state), (number / CYCLE).min(self.limit(devices) - 1));
+        if number == latest * CYCLE {
+            return latest * 2;
+        }
+        let random = xxh3_64(&number.to_le_bytes()) % (latest + 1);
+        let read = state.take_due(devices.now()).or_else(|| {
+            let mut items = state.acknowledged.range(random..).chain(&state.acknowledged);
+            items.next().map(|it| *it.0)
+        });
+        // With nothing to read yet, the latest write is repeated.
+        read.map_or(latest * 2, |item| item * 2 + 1)
+    }
+
     fn shard(&self, devices: &Devices, turn: u64) -> String {
         match self.is_story {
-            true => devices.account_shard(author(devices, turn)),
-            false => devices.conversation_shard(author(devices, turn)),
+            true => devices.account_shard(turn / 2),
+            false => devices.conversation_shard(turn / 2),
         }
     }
 
     async fn attempt(&self, devices: &Devices, turn: u64) -> Called {
-        if turn.is_multiple_of(CYCLE) && turn / CYCLE < self.limit(devices) {
-            return self.write(devices, turn / CYCLE).await;
-        }
-        match self.pick(devices, turn) {
-            Some(item) => self.read(devices, turn, item).await,
-            // The user has nothing to read yet. Its first item's own turn will be a retry.
-            None => self.write(devices, author(devices, turn)).await,
+        match turn % 2 {
+            0 => self.write(devices, turn / 2).await,
+            _ => self.read(devices, turn / 2).await,
         }
     }
 
     async fn read_back(&self, devices: &Devices) -> Called<bool> {
-        let Some(item) = lock(&self.state)
-            .acknowledged
-            .iter()
-            .next()
-            .map(|(number, sent)| (*number, *sent))
-        else {
-            return Ok(false);
-        };
-        self.read(devices, item.0 + 1, item).await?;
-        Ok(lock(&self.state).acknowledged.remove(&item.0).is_some())
+        let planned = lock(&self.state).due.first().copied();
+        match planned {
+            Some(_) if Duration::from_millis(self.ttl_ms) > AWAITED_TTL_MAX => {
+                self.warn_of_unseen_expiry(devices);
+                lock(&self.state).due.clear();
+            }
+            Some((at, _)) if at > devices.now() => devices.chat.plan.engine.clock.sleep(WAIT_STEP).await,
+            Some(read) => {
+                self.read(devices, read.1).await?;
+                lock(&self.state).due.remove(&read);
+            }
+            None => {
+                let Some(item) = lock(&self.state).acknowledged.keys().next().copied() else {
+                    return Ok(false);
+                };
+                self.read(devices, item).await?;
+                lock(&self.state).acknowledged.remove(&item);
+            }
+        }
+        Ok(true)
     }
 }

@@ -26,6 +26,8 @@ struct User {
     downloaded: u64,
     /// The files whose final download has begun.
     verified: u64,
+    /// Whether the service has said that it deletes an upload for lack of space.
+    met_full_disk: bool,
 }
 
 struct Transfer {
@@ -121,13 +123,26 @@ impl Files {
                     })
                     .await
                 {
-                    Ok(written) if written.next < chunks => *next = written.next,
+                    Ok(written) if written.next < chunks => {
+                        *next = written.next;
+                        devices.record(
+                            began,
+                            Observation::Uploaded {
+                                item,
+                                chunks: Some(*next),
+                            },
+                        );
+                    }
                     Ok(_) => {
                         devices.record(began, Observation::Acknowledged { item });
                         (user.transfer, user.uploaded) = (None, user.uploaded + 1);
                     }
                     Err(failure) => {
-                        user.transfer.take_if(|_| failure.reason == Reason::NoSuchFile.as_str());
+                        user.met_full_disk |= failure.reason == Reason::DiskFull.as_str();
+                        let gone = user.transfer.take_if(|_| failure.reason == Reason::NoSuchFile.as_str());
+                        if gone.is_some() && !user.met_full_disk {
+                            devices.record(began, Observation::Uploaded { item, chunks: None });
+                        }
                         return Err(failure);
                     }
                 }

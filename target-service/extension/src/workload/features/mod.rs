@@ -50,6 +50,11 @@ type Called<T = ()> = Result<T, CallFailure>;
 
 #[async_trait]
 trait Feature: Send + Sync {
+    /// Returns the `turn` that the other methods get for the load's operation `number`. Called once, when that is due.
+    fn choose(&self, _devices: &Devices, number: u64) -> u64 {
+        number
+    }
+
     /// Returns the shard that operation `turn` mostly uses.
     fn shard(&self, devices: &Devices, turn: u64) -> String;
 
@@ -154,7 +159,7 @@ impl FeatureLoad {
         let (spec, policy) = (self.devices.spec(), policy(&self.devices.chat, self.devices.load));
         let (load, mut turns) = (Arc::clone(self), 0..);
         let operations = Source::load(spec, move |intended| {
-            let (turn, policy) = (turns.next()?, policy.clone());
+            let (turn, policy) = (load.feature.choose(&load.devices, turns.next()?), policy.clone());
             let intent = Intent {
                 id: load.devices.chat.plan.engine.next_id(),
                 session: 0,
