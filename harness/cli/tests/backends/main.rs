@@ -84,7 +84,9 @@ fn tests() -> Vec<Test> {
     add!([RedisImage], attached: fault_that_something_else_ends_is_inconclusive, project_confines_and_admits_one_run);
     add!([Docker, WholeHost], drills: chat_recovers_in_containers);
     add!([WholeHost], drills: kill_leader_example_passes);
-    add!([Processor], telemetry: run_joins_the_callers_trace_and_export_repeats_its_spans);
+    add!([Processor], telemetry:
+        run_joins_the_callers_trace_and_export_repeats_its_spans,
+        traces_of_encrypted_messages_hold_no_plaintext);
     for persists in [false, true] {
         add!([Redis, Processor], drills(persists): redis_example_keeps_acked_writes_only_with_aof);
         add!([Compose], user_data(persists): compose_changes_existing_resources_only_with_opt_in);

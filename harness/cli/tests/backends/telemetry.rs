@@ -138,6 +138,19 @@ pub(super) async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
     assert_output(&collect(command, &mut collector).await.0, 5, &["truncated"]);
 }
 
+pub(super) async fn traces_of_encrypted_messages_hold_no_plaintext() {
+    let mut collector = FakeCollectorServer::start().await.unwrap();
+    let bench = Bench::new();
+    let load = "load:\n  - { encrypted: { users: 2, devices: 2 }, rate: 20/s }\n";
+    let mut command = bench.command(&small(KILL).replace("load:\n", load), &[]);
+    command.env(ENDPOINT, collector.endpoint());
+    let (output, spans, metrics) = collect(command, &mut collector).await;
+    Run::of(bench, &output, 0, &[]);
+    let names = BTreeSet::from_iter(spans.iter().map(|span| &*span.name));
+    assert!(names.contains("encrypted attempt"), "{names:?}");
+    assert!(!format!("{spans:?}{metrics:?}").contains("firedrill-canary"));
+}
+
 pub(super) fn bad_collector_costs_one_warning_and_not_the_verdict() {
     // The kernel accepts connections to it, and nothing ever answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

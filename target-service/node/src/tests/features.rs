@@ -110,6 +110,34 @@ async fn message_lasts_a_month_and_story_a_day_under_wrong_clocks() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn nodes_exchange_nothing_for_features_until_they_are_used() {
+    let cluster = Cluster::start(3, 1, |_| {});
+    let seen = Arc::new(Mutex::new((false, false)));
+    let shared = Arc::clone(&seen);
+    *cluster.network.filter.lock().unwrap() = Some(Box::new(move |_, _, messages| {
+        let (clocks, files) = &mut *shared.lock().unwrap();
+        *clocks |= messages.iter().any(|it| matches!(it.message, Some(Message::Clock(_))));
+        *files |= messages.iter().any(|it| matches!(it.message, Some(Message::File(_))));
+        messages
+    }));
+    let (a, b) = cluster.two_users().await;
+    call(&cluster, a.message(&b, 1)).await.unwrap();
+    call(&cluster, b.read(&a)).await.unwrap();
+    cluster.sleep_ms(5000).await;
+    assert_eq!(*seen.lock().unwrap(), (false, false));
+
+    upload(&cluster, &a, 0..1).await;
+    assert_eq!(*seen.lock().unwrap(), (false, true));
+    let ttl_ms = 1000;
+    let expiring = SendRequest {
+        ttl_ms,
+        ..a.message(&b, 2)
+    };
+    call(&cluster, expiring).await.unwrap();
+    assert_eq!(*seen.lock().unwrap(), (true, true));
+}
+
 fn data(chunk: u32) -> Bytes {
     vec![chunk as u8; CHUNK_BYTES as usize].into()
 }
