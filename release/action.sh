@@ -16,6 +16,7 @@ command -v firedrill >/dev/null || fail 4 "firedrill is not in PATH; set package
 verdict=0
 # shellcheck disable=SC2086 # both are lists, and may hold patterns
 firedrill run $SCENARIOS $OPTIONS --format github --out "$RESULTS" || verdict=$?
+[ "$verdict" != 0 ] || [ -d "$RESULTS" ] || fail 2 "no scenario ran; check the options"
 [ -n "$BASELINE" ] && [ -d "$RESULTS" ] || exit "$verdict"
 
 compare=(firedrill compare "$BASELINE" "$RESULTS" --strict) status=0

@@ -50,10 +50,11 @@ def test_action_passes_only_a_run_that_is_shown_to_be_no_worse(script, tmp_path)
         ("slower", 5, 7, "base", 6),
         ("too-few", 5, 1, "base", 5),
         ("over-budget", 9, 1, "", 6),
+        ("base/inside", 5, 1, "base", 2),
         ("no-baseline", 1, 1, "absent", 2),
     ]:
         (tmp_path / "outage.yaml").write_text(SCENARIO.format(seconds))
         ended = script("action.sh", **inputs, OPTIONS=f"--backend sim --repeat {runs}", BASELINE=baseline, RESULTS=results)
         assert ended.returncode == status, results
     summary = (tmp_path / "summary.md").read_text()
-    assert summary.count("### Compared") == 3 and "### outage seed 1" in summary
+    assert summary.count("### Compared") == 4 and "### outage seed 1" in summary

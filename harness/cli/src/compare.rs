@@ -91,6 +91,13 @@ pub(crate) fn main(args: &Args) -> Ended {
     {
         return scorecards(args, &dirs, &a, &b);
     }
+    if let [Ok(a), Ok(b)] = dirs.each_ref().map(|it| it.canonicalize())
+        && a.starts_with(&b) != b.starts_with(&a)
+    {
+        let (a, b) = (args.a.display(), args.b.display());
+        let message = format!("one of {a} and {b} contains the other, so its runs would count on both sides; move it");
+        return fail(Exit::Usage, message);
+    }
     let ((a, exit_a), (mut b, exit_b)) = (readings(&dirs[0])?, readings(&dirs[1])?);
     if args.mitigation {
         b = b.relabel_as(&a).or_exit(Exit::Usage)?;
@@ -324,6 +331,7 @@ mod tests {
         runs_in(&at("a"), 1000, 1);
         assert_eq!(run_compare(&at("a"), &at("nowhere"), &[]), Exit::Usage);
         assert_eq!(run_compare(&at("a"), &at("a"), &["downtme"]), Exit::Usage);
+        assert_eq!(run_compare(dir.path(), &at("a"), &[]), Exit::Usage);
         fs::create_dir_all(at("noise")).unwrap();
         fs::write(at("noise").join(FILE_NAME), "noise").unwrap();
         assert_eq!(run_compare(&at("a"), &at("noise"), &[]), Exit::Usage);
