@@ -110,19 +110,8 @@ fn replay(
         OnSystemError::Unsupported(reason) => (OutageVerdict::NotApplicable, reason),
         OnSystemError::Invalid(error) => (OutageVerdict::NotRun, error.to_string()),
     })?;
-    let plan = plan::plan(&replay, None, backend).map_err(|error| {
-        let fits_elsewhere = firedrill_backend::ALL
-            .iter()
-            .any(|it| plan::plan(&replay, None, it.name).is_ok());
-        (
-            if fits_elsewhere {
-                OutageVerdict::NotRun
-            } else {
-                OutageVerdict::NotApplicable
-            },
-            error.to_string(),
-        )
-    })?;
+    // Only the outage says what it applies to. A step that cannot be planned is a gap in the test.
+    let plan = plan::plan(&replay, None, backend).map_err(|error| (OutageVerdict::NotRun, error.to_string()))?;
     let missing = is_local.then(|| plan::missing(&plan)).flatten();
     missing.map_or(Ok(replay), |missing| Err((OutageVerdict::NotRun, missing)))
 }
@@ -155,7 +144,13 @@ mod tests {
 portable: { description: X., not_carried_over: [y], timelines: [{ steps: [{ at: 0s, kill: { node: n1 } }] }] }";
         let outage = scenario::read("x.yaml", outage).unwrap();
         let (invalid, _) = replay(&outage, file.to_str().unwrap(), "process", false).unwrap_err();
+        let system = "system: { kind: command, nodes: 3, command: [x], ready: { tcp: client }, client: tcp }";
+        fs::write(&file, format!("{system}\nload: [{{ request: {{}}, rate: 10/s }}]")).unwrap();
+        let outage = scenarios::load(Path::new("../../scenarios/outages/github-2018-partition.yaml")).unwrap();
+        let (no_roles, why) = replay(&outage, file.to_str().unwrap(), "process", false).unwrap_err();
+        assert!(why.contains("`reports_status`"), "{why}");
         for (verdict, is_gap) in [
+            (no_roles, true),
             (invalid, true),
             (OutageVerdict::Fail, true),
             (OutageVerdict::NotApplicable, false),

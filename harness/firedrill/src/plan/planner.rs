@@ -198,6 +198,9 @@ fn command_remedy(missing: &[Capability], system: &SystemEntry) -> Option<&'stat
             Some("add `operations.remove_member`, and `add_member` if nodes must be announced")
         }
         capability::LEADER_TRANSFER => Some("add `operations.switchover`"),
+        capability::OBSERVE => {
+            Some("to find a leader, use the client `etcd` or `redis`, or a driver with `reports_status`")
+        }
         capability::RELEASES => Some("add `releases`"),
         capability::PLACEMENT => Some(
             "to replace a member, use `replace_node` and define `operations.remove_member` and `operations.add_member`",
