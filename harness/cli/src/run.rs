@@ -179,6 +179,11 @@ fn jobs(args: &Args) -> Result<Batch, Exit> {
         note("--keep-data and --metrics-listen do not work with `--backend kubernetes`, whose runs are in the cluster");
         return Err(Exit::Usage);
     }
+    if let Some(system) = args.system.as_ref().filter(|it| scenario::load(Path::new(it)).is_ok()) {
+        note(&format!(
+            "note: {system} is a scenario, so its steps and its own budgets are not used; a preset file can set budgets"
+        ));
+    }
     let (mut jobs, mut sources) = (Vec::new(), Vec::new());
     // A remote controller checks its own capabilities.
     let is_local = args.controller.is_none() && !args.is_in_cluster();

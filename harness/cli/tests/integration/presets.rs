@@ -127,6 +127,20 @@ fn replay_uses_the_first_timeline_that_fits_the_system() {
 }
 
 #[test]
+fn scenario_as_the_system_keeps_its_presets_budgets_and_says_that_it_loses_its_own() {
+    let bench = Bench::new();
+    bench.write(
+        "base.yaml",
+        "system: { preset: chat }\nexpect: { slo: [send.p99 < 1ms] }",
+    );
+    let ours = "version: 2\nname: ours\ndescription: X.\nsystem: { preset: ./base.yaml }
+load: [{ send: { users: 4 }, rate: 20/s }]\nsteps: [{ at: 0s, kill: leader, heal_after: 1s }]";
+    bench.write("ours.yaml", ours);
+    let run = ["run", "aws-2025-empty-dns", "--system=ours.yaml", "--backend=sim"];
+    assert_output(&bench.output(&run), 6, &["send.p99 <", "its own budgets are not used"]);
+}
+
+#[test]
 fn outages_plan_on_every_preset_that_has_their_mechanism() {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios/outages");
     let outages = scenario::files(&directory).unwrap().into_iter();

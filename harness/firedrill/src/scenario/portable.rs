@@ -198,16 +198,15 @@ fn system_sections(system: &str) -> Result<(Value, Option<String>), ScenarioErro
         read(system, &text)?;
     }
     keep_spelling(&mut file, &text);
-    file = preset::expand(system, &text, &file, Driver::Steps)?.map_or(file, |it| it.value);
-    if is_scenario {
-        // Its budgets refer to its own steps.
-        let standby = json!({ "expect": { "standby_nodes": file["expect"]["standby_nodes"] } });
-        let kept = ["system", "load", "steady_state", "settle", "drain_timeout"];
-        if let Some(keys) = file.as_object_mut() {
-            keys.retain(|key, _| kept.contains(&key.as_str()));
+    if is_scenario && let Some(keys) = file.as_object_mut() {
+        let kept = ["system", "load", "steady_state", "settle", "drain_timeout", "expect"];
+        keys.retain(|key, _| kept.contains(&key.as_str()));
+        // Its own budgets refer to its own steps. Those of its preset still hold.
+        if let Some(expect) = keys.get_mut("expect").and_then(Value::as_object_mut) {
+            expect.retain(|key, _| key == "standby_nodes");
         }
-        merge(&mut file, &standby);
     }
+    file = preset::expand(system, &text, &file, Driver::Steps)?.map_or(file, |it| it.value);
     Ok((preset::sections(system, &text, &file)?, Some(text)))
 }
 
