@@ -17,12 +17,14 @@ as() {
   time docker exec --user "$1" --workdir /home/user "$container" bash -ec "$2"
 }
 
-# The host's network and certificates reach its package mirrors.
+# The host's network, certificates and apt settings reach its package mirrors.
 start() {
   docker run --detach --init --name "$container" --network host --tmpfs /home:exec \
     --volume "$dist:/dist:ro" --volume "$PWD/python/examples:/examples:ro" \
     --volume /etc/ssl/certs/ca-certificates.crt:/ca.crt:ro --env PIP_CERT=/ca.crt debian:bookworm-slim sleep 1800 >/dev/null
   docker exec "$container" useradd --create-home user
+  apt-config dump Acquire::Check-Valid-Until Acquire::http Acquire::https |
+    docker exec --interactive "$container" tee /etc/apt/apt.conf.d/99host >/dev/null
 }
 
 for case in "${cases[@]}"; do
