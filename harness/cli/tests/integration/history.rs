@@ -103,13 +103,13 @@ fn no_command_passes_a_changed_or_truncated_history() {
             &["history", "out", "--type=phase"],
             &["replay", "out"],
             &["report", "out"],
-            &["compare", "intact", "."],
+            &["compare", "intact", "out"],
         ] {
             assert_output(&bench.output(args), code, &[message]);
         }
     }
     assert_output(
-        &bench.output(&["compare", "intact", "."]),
+        &bench.output(&["compare", "intact", "out"]),
         5,
         &["1 runs of B did not complete"],
     );

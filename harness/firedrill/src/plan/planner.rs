@@ -198,7 +198,7 @@ fn command_remedy(missing: &[Capability], system: &SystemEntry) -> Option<&'stat
             Some("add `operations.remove_member`, and `add_member` if nodes must be announced")
         }
         capability::LEADER_TRANSFER => Some("add `operations.switchover`"),
-        capability::OBSERVE => {
+        capability::OBSERVE if missing.len() == 1 => {
             Some("to find a leader, use the client `etcd` or `redis`, or a driver with `reports_status`")
         }
         capability::RELEASES => Some("add `releases`"),
