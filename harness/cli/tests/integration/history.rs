@@ -81,10 +81,10 @@ fn no_command_passes_a_changed_or_truncated_history() {
     let scenario = single_node().replace("checks: all", "checks: all, recovery: [send.worst_gap < 10ms]");
     assert_output(&bench.run(&scenario, &["--backend=sim"]), 6, &[]);
     let records = unpack(&bench);
-    bench.write(
-        &format!("intact/{FILE_NAME}"),
-        fs::read(bench.path("out").join(FILE_NAME)).unwrap(),
-    );
+    let (other, intact) = (Bench::new(), fs::read(bench.path("out").join(FILE_NAME)).unwrap());
+    bench.write(&format!("intact/{FILE_NAME}"), &intact);
+    let baseline = other.write(FILE_NAME, &intact);
+    let baseline = baseline.parent().unwrap().to_str().unwrap();
 
     // Relax the budget in the scenario and in the header, as if the run had always had it.
     let relax = |text: &str| text.replace("send.worst_gap < 10ms", "send.worst_gap < 10s");
@@ -103,13 +103,13 @@ fn no_command_passes_a_changed_or_truncated_history() {
             &["history", "out", "--type=phase"],
             &["replay", "out"],
             &["report", "out"],
-            &["compare", "intact", "out"],
+            &["compare", baseline, "."],
         ] {
             assert_output(&bench.output(args), code, &[message]);
         }
     }
     assert_output(
-        &bench.output(&["compare", "intact", "out"]),
+        &bench.output(&["compare", baseline, "."]),
         5,
         &["1 runs of B did not complete"],
     );
