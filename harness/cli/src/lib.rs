@@ -1,4 +1,4 @@
-//! Command-line interface. Each subcommand is a module with `Args` and `main`, registered in [`Command`] and
+//! Command-line interface. Each subcommand is a module with `Args` and `main`, registered in `Command` and
 //! `dispatch`.
 //!
 //! Results go to standard output and everything else to standard error. Exit codes are stable; see
