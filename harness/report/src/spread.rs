@@ -43,7 +43,7 @@ pub struct Spread {
     /// The maximum.
     #[serde(serialize_with = "number")]
     pub max: Option<f64>,
-    /// Confidence interval of the median at level [`CONFIDENCE`]. Null for fewer than six runs.
+    /// Confidence interval of the median at level `CONFIDENCE`. Null for fewer than six runs.
     #[serde(serialize_with = "interval")]
     pub median_interval: Option<(f64, f64)>,
 }

@@ -7,7 +7,7 @@
 //! - `network`: addresses, listeners, and links with their rules.
 //! - `connection`: two byte streams to which a link's rules apply, as they do in a proxy of the `process` backend.
 //! - `invariants`: checks on the Raft groups of the nodes. A node that violates one is ended.
-//! - `backend`: the [`Backend`](firedrill_backend::Backend) on top of these.
+//! - `backend`: the [`Backend`] on top of these.
 
 mod backend;
 mod clocks;

@@ -1,5 +1,5 @@
 //! Replicated state of the chat service: the state machines, Raft replicas, storage and backups. It reaches time,
-//! randomness, the network and the disk only through [`env`].
+//! randomness, the network and the disk only through `env`.
 
 pub mod backup;
 pub mod chat;

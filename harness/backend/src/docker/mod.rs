@@ -2,15 +2,15 @@
 //!
 //! A node's program and directory are mounted at their host paths, and it runs as the harness's user, so its files can
 //! be handled like those of a process node. Each node has one container that holds its addresses while it is down
-//! ([`addresses`]) and one that runs it ([`launch`]), which a test may configure ([`template`]). testcontainers creates
-//! and removes both ([`managed`]). Everything carries the run's label, so it can be removed after the harness dies:
-//! immediately by [`guard`], or else by the next run.
+//! (`addresses`) and one that runs it (`launch`), which a test may configure (`template`). testcontainers creates
+//! and removes both (`managed`). Everything carries the run's label, so it can be removed after the harness dies:
+//! immediately by `guard`, or else by the next run.
 //!
 //! The Docker engine must be on this machine, because links and fault verification access the containers' networks and
 //! processes.
 //!
-//! Faults can also be injected into external containers ([`external`]), either from a test or as the nodes of a run
-//! ([`existing`]). Such a run may start them from a compose file ([`compose`]).
+//! Faults can also be injected into external containers (`external`), either from a test or as the nodes of a run
+//! (`existing`). Such a run may start them from a compose file (`compose`).
 
 mod addresses;
 mod attached_project;

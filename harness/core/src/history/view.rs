@@ -26,7 +26,7 @@ pub struct History {
     pub latency_margin: Duration,
     /// The phases.
     pub phases: Phases,
-    /// The faults of all systems, see [`fault_windows`].
+    /// The faults of all systems, see `fault_windows`.
     pub faults: Vec<FaultWindow>,
     /// The admin operations of all systems.
     pub migrations: Vec<Migration>,
