@@ -39,6 +39,8 @@ pub(crate) fn setup_problems(history: &History, torn: Option<&str>) -> Vec<Strin
         problems.extend(cross_check::impossible_answers(history, system));
         problems.extend(cross_check::missed_power_losses(history, system));
     }
+    // The load is open loop, so a slow host does not reduce it.
+    check_traffic(history, &mut problems);
     problems
 }
 
@@ -51,7 +53,6 @@ pub(crate) fn timing_problems(
     let mut problems: Vec<String> = Vec::new();
     check_shedding(history, load, &mut problems);
     check_harness(history, &mut problems);
-    check_traffic(history, &mut problems);
     for (system, recovered) in recovery {
         check_unexplained_outages(history, system, recovered, &mut problems);
         check_recovered(history, system, recovered, &mut problems);
@@ -201,11 +202,18 @@ fn check_traffic(history: &History, problems: &mut Vec<String>) {
             let operations = operations.filter(|o| classes.contains(&o.class));
             let offered = operations.take(needed as usize).count();
             if offered < needed as usize {
+                let (name, remedy) = match phase {
+                    Phase::Steady => ("steady", "lengthen that phase"),
+                    _ => (
+                        "disturbed",
+                        "hold the fault longer, or wait for the recovery before finishing",
+                    ),
+                };
                 problems.push(format!(
-                    "too little traffic: {offered} operations ({}) in the {} phase, at least {} are needed",
+                    "too little traffic: {offered} operations ({}) in the {:.0} ms of the {name} phase, at least \
+                     {needed} are needed; raise the rate, or {remedy}",
                     load.class.name(),
-                    if phase == Phase::Steady { "steady" } else { "disturbed" },
-                    history.plan().validity.min_operations
+                    millis(to.since(from))
                 ));
             }
         }

@@ -221,3 +221,18 @@ fn overload_does_not_excuse_a_loss() {
     let lost = analysis.budgets.iter().find(|it| it.expr.contains("lost")).unwrap();
     assert_eq!(lost.verdict, BudgetVerdict::Fail, "{lost:?}");
 }
+
+#[test]
+fn too_little_traffic_is_not_blamed_on_the_host() {
+    let sparse = Script {
+        gap: Duration::from_secs(2),
+        probe_gap: Duration::from_secs(2),
+        ..script()
+    };
+    let analysis = on_host(&sparse, NEARLY_MET, &busy(1.8), |_| {});
+    assert!(
+        analysis.reasons[0].starts_with("too little traffic"),
+        "{:?}",
+        analysis.reasons
+    );
+}
