@@ -427,8 +427,8 @@ fn budgets(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::
 fn checks(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::Result {
     let of = |verdict| analysis.findings.iter().filter(move |f| f.verdict == verdict);
     let assertions: u64 = of(Verdict::Pass).map(|f| f.assertions).sum();
-    let [passed, violated, inconclusive] =
-        [Verdict::Pass, Verdict::Fail, Verdict::Unknown].map(|verdict| of(verdict).count());
+    let [passed, violated, inconclusive, idle] =
+        [Verdict::Pass, Verdict::Fail, Verdict::Unknown, Verdict::NotExercised].map(|verdict| of(verdict).count());
     let mark = match (passed, violated, inconclusive) {
         (_, 1.., _) => style.verdict(Verdict::Fail, "✘"),
         (1.., 0, 0) => style.verdict(Verdict::Pass, "✔"),
@@ -437,7 +437,8 @@ fn checks(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
     writeln!(out)?;
     writeln!(
         out,
-        "  {mark} checks: {passed} passed ({assertions} assertions), {violated} violated, {inconclusive} inconclusive"
+        "  {mark} checks: {passed} passed ({assertions} assertions), {violated} violated, {inconclusive} inconclusive, \
+         {idle} not exercised"
     )?;
     for finding in of(Verdict::Fail) {
         let counterexample = finding.counterexample.as_deref().unwrap_or_default();
