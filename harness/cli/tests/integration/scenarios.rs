@@ -346,3 +346,13 @@ fn scenario_of_the_tutorial_passes() {
     let output = crate::common::Bench::new().run(yaml, &["--backend", "sim"]);
     crate::common::assert_output(&output, 0, &["freeze"]);
 }
+
+#[test]
+fn run_that_ends_before_an_expiry_warns() {
+    let yaml = crate::common::single_node().replace(
+        "load:\n",
+        "load:\n  - { story: { users: 2, devices: 1 }, rate: 30/s }\n",
+    );
+    let output = crate::common::Bench::new().run(&yaml, &["--backend", "sim"]);
+    crate::common::assert_output(&output, 0, &["`late-expiry` did not see the last ones expire"]);
+}

@@ -40,16 +40,40 @@ struct State {
     acknowledged: BTreeMap<u64, SendResponse>,
     /// The reads that are planned, by time and item.
     due: BTreeSet<(Nanos, u64)>,
+    /// The planned time of each item's read that has begun and has no response yet.
+    unanswered: BTreeMap<u64, Nanos>,
     /// Selects the device that views a story.
     reads: u64,
 }
 
 impl State {
-    /// Returns the item of the earliest planned read, if that is due.
-    fn take_due(&mut self, now: Nanos) -> Option<u64> {
-        self.due.first().filter(|it| it.0 <= now)?;
-        self.due.pop_first().map(|it| it.1)
+    /// Returns the item to read: that of a planned read that is due, or else of one that may have failed, or else any.
+    fn next_read(&mut self, now: Nanos, random: u64) -> Option<u64> {
+        if let Some((at, item)) = self.due.first().copied().filter(|it| it.0 <= now) {
+            self.due.pop_first();
+            self.unanswered.insert(item, at);
+            return Some(item);
+        }
+        key_from(&self.unanswered, random).or_else(|| key_from(&self.acknowledged, random))
     }
+
+    fn note_response(&mut self, item: u64, began: Nanos) {
+        if self.unanswered.get(&item).is_some_and(|planned| *planned <= began) {
+            self.unanswered.remove(&item);
+        }
+    }
+
+    /// Returns the earliest planned read that has no response, whether or not it has begun.
+    fn first_unread(&mut self) -> Option<(Nanos, u64)> {
+        let begun = std::mem::take(&mut self.unanswered).into_iter();
+        self.due.extend(begun.map(|(item, at)| (at, item)));
+        self.due.first().copied()
+    }
+}
+
+/// Returns the first key from `start` on, wrapping around.
+fn key_from<T>(items: &BTreeMap<u64, T>, start: u64) -> Option<u64> {
+    items.range(start..).chain(items).next().map(|it| *it.0)
 }
 
 impl Expiring {
@@ -137,6 +161,7 @@ impl Expiring {
                 hash: body.as_deref().map(xxh3_64),
             },
         );
+        lock(&self.state).note_response(number, began);
         Ok(())
     }
 
@@ -160,10 +185,7 @@ impl Feature for Expiring {
             return latest * 2;
         }
         let random = xxh3_64(&number.to_le_bytes()) % (latest + 1);
-        let read = state.take_due(devices.now()).or_else(|| {
-            let mut items = state.acknowledged.range(random..).chain(&state.acknowledged);
-            items.next().map(|it| *it.0)
-        });
+        let read = state.next_read(devices.now(), random);
         // With nothing to read yet, the latest write is repeated.
         read.map_or(latest * 2, |item| item * 2 + 1)
     }
@@ -183,7 +205,7 @@ impl Feature for Expiring {
     }
 
     async fn read_back(&self, devices: &Devices) -> Called<bool> {
-        let planned = lock(&self.state).due.first().copied();
+        let planned = lock(&self.state).first_unread();
         match planned {
             Some(_) if Duration::from_millis(self.ttl_ms) > AWAITED_TTL_MAX => {
                 self.warn_of_unseen_expiry(devices);
@@ -203,5 +225,27 @@ impl Feature for Expiring {
             }
         }
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn planned_read_is_repeated_until_it_has_a_response() {
+        let mut state = State {
+            acknowledged: (0..4).map(|item| (item, SendResponse::default())).collect(),
+            due: [(Nanos(10), 1), (Nanos(20), 2), (Nanos(40), 3)].into(),
+            ..State::default()
+        };
+        // A failed read does not delay one that is due.
+        let reads = [5, 10, 15, 20].map(|now| state.next_read(Nanos(now), 0));
+        assert_eq!(reads, [0, 1, 1, 2].map(Some));
+        state.note_response(1, Nanos(15));
+        // This one began too early to show the expiry.
+        state.note_response(2, Nanos(19));
+        assert_eq!(state.next_read(Nanos(30), 0), Some(2));
+        assert_eq!(state.first_unread(), Some((Nanos(20), 2)));
     }
 }
