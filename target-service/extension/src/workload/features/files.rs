@@ -26,8 +26,17 @@ struct User {
     downloaded: u64,
     /// The files whose final download has begun.
     verified: u64,
-    /// Whether the service has said that it deletes an upload for lack of space.
-    met_full_disk: bool,
+}
+
+impl User {
+    /// Notes why a chunk was refused. Returns whether the upload is gone without an explanation.
+    fn note_refusal(&mut self, reason: &str) -> bool {
+        if let Some(transfer) = &mut self.transfer {
+            transfer.met_full_disk |= reason == Reason::DiskFull.as_str();
+        }
+        let gone = self.transfer.take_if(|_| reason == Reason::NoSuchFile.as_str());
+        gone.is_some_and(|it| !it.met_full_disk)
+    }
 }
 
 struct Transfer {
@@ -35,6 +44,20 @@ struct Transfer {
     stage: Stage,
     next: u32,
     hasher: Box<Xxh3Default>,
+    /// Whether the service has said that it deletes this upload for lack of space.
+    met_full_disk: bool,
+}
+
+impl Transfer {
+    fn new(item: u64, stage: Stage) -> Self {
+        Self {
+            item,
+            stage,
+            next: 0,
+            hasher: Box::default(),
+            met_full_disk: false,
+        }
+    }
 }
 
 enum Stage {
@@ -64,12 +87,7 @@ impl Files {
     }
 
     fn begin(&self, devices: &Devices, owner: u64, file: u64, stage: Stage) -> Option<Transfer> {
-        Some(Transfer {
-            item: devices.item(owner * self.count + file),
-            stage,
-            next: 0,
-            hasher: Box::default(),
-        })
+        Some(Transfer::new(devices.item(owner * self.count + file), stage))
     }
 
     /// Makes the next call of the user's transfer.
@@ -79,6 +97,7 @@ impl Files {
             stage,
             next,
             hasher,
+            ..
         }) = &mut user.transfer
         else {
             return Ok(());
@@ -138,9 +157,7 @@ impl Files {
                         (user.transfer, user.uploaded) = (None, user.uploaded + 1);
                     }
                     Err(failure) => {
-                        user.met_full_disk |= failure.reason == Reason::DiskFull.as_str();
-                        let gone = user.transfer.take_if(|_| failure.reason == Reason::NoSuchFile.as_str());
-                        if gone.is_some() && !user.met_full_disk {
+                        if user.note_refusal(&failure.reason) {
                             devices.record(began, Observation::Uploaded { item, chunks: None });
                         }
                         return Err(failure);
@@ -209,5 +226,20 @@ impl Feature for Files {
             }
         }
         Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_explains_the_loss_of_one_upload_only() {
+        let mut user = User::default();
+        for (refusal, is_unexplained) in [(Reason::DiskFull, false), (Reason::NotLeader, true)] {
+            user.transfer = Some(Transfer::new(1, Stage::Upload));
+            assert!(!user.note_refusal(refusal.as_str()));
+            assert_eq!(user.note_refusal(Reason::NoSuchFile.as_str()), is_unexplained);
+        }
     }
 }
