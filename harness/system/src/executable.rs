@@ -3,9 +3,14 @@
 use std::{
     env,
     ffi::OsStr,
-    os::unix::fs::PermissionsExt as _,
+    fs::File,
+    io::Read as _,
+    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
     path::{Path, PathBuf},
 };
+
+/// How many bytes of a `#!` line Linux reads, see execve(2).
+const SHEBANG_MAX: u64 = 256;
 
 /// Resolves `program` to an absolute path, relative to the working directory or through PATH.
 pub(crate) fn find(program: &str) -> Option<PathBuf> {
@@ -18,6 +23,25 @@ pub fn find_program(program: &str) -> Option<PathBuf> {
     find(program).or_else(|| {
         let beside = std::env::current_exe().ok()?.with_file_name(program);
         (!program.contains('/') && beside.is_file()).then_some(beside)
+    })
+}
+
+/// Describes why `program` cannot start, if it is a script whose `#!` line names a file that is not a program.
+pub(crate) fn missing_interpreter(program: &str) -> Option<String> {
+    let (script, mut start) = (find_program(program)?, Vec::new());
+    File::open(&script)
+        .ok()?
+        .take(SHEBANG_MAX)
+        .read_to_end(&mut start)
+        .ok()?;
+    // To the kernel, a carriage return is part of the name.
+    let mut words = start.strip_prefix(b"#!")?.split(|it| b" \t\n".contains(it));
+    let interpreter = Path::new(OsStr::from_bytes(words.find(|it| !it.is_empty())?));
+    (interpreter.is_absolute() && !is_program(interpreter)).then(|| {
+        format!(
+            "the interpreter {interpreter:?}; install it, or correct line 1 of {}",
+            script.display()
+        )
     })
 }
 

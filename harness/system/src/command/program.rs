@@ -8,7 +8,7 @@ use firedrill_backend::disk;
 use crate::{
     CommandSpec, SystemKind, SystemSpec,
     clients::Tls,
-    executable::{find, find_program},
+    executable::{find, find_program, missing_interpreter},
 };
 
 /// Install hints for the programs that the bundled scenarios use.
@@ -60,6 +60,9 @@ pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
         return Some(format!("system `{}`: {problem}", spec.name));
     }
     let program = driver.command.first()?;
+    if let Some(interpreter) = missing_interpreter(program) {
+        return Some(format!("the driver of system `{}` needs {interpreter}", spec.name));
+    }
     let remedy = match program.as_str() {
         "firedrill-driver" => {
             "it comes with firedrill's packages; in its repository, run `cargo install --locked --path drivers`"
@@ -97,6 +100,9 @@ pub fn missing_for_clock_faults(spec: &SystemSpec) -> Option<String> {
 }
 
 fn missing_program(system: &str, command: &CommandSpec) -> Option<String> {
+    if let Some(interpreter) = command.command.first().and_then(|it| missing_interpreter(it)) {
+        return Some(format!("system `{system}` needs {interpreter}"));
+    }
     let program = first_missing_program(command, |program| find_program(program).is_some());
     let mut required = command.requires.iter().map(String::as_str);
     let Some(program) = program else {
@@ -178,6 +184,8 @@ fn is_name(word: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
     use crate::CommandSpec;
 
@@ -208,6 +216,23 @@ mod tests {
         let text = message(absent).unwrap();
         assert_eq!(text.contains("`--backend docker`"), cfg!(feature = "docker"), "{text}");
         assert_eq!(message(spec(&["/bin/sh"])), None);
+        let script = tempfile::Builder::new()
+            .permissions(PermissionsExt::from_mode(0o700))
+            .tempfile()
+            .unwrap();
+        for (line, is_missing) in [
+            ("#! /bin/sh -e\n", false),
+            ("#!/absent/sh\n", true),
+            ("#!/bin/sh\r\n", true),
+        ] {
+            std::fs::write(&script, line).unwrap();
+            let text = message(spec(&[script.path().to_str().unwrap()]));
+            assert_eq!(
+                text.is_some_and(|it| it.contains("needs the interpreter")),
+                is_missing,
+                "{line}"
+            );
+        }
     }
 
     #[test]
