@@ -109,14 +109,9 @@ mod tests {
             if observed.at <= script.load_end {
                 continue;
             }
-            for status in observed
-                .status
-                .as_mut()
-                .map(std::sync::Arc::make_mut)
-                .into_iter()
-                .flat_map(|status| &mut status.groups)
-            {
-                change(&observed.node, status);
+            let node = observed.node.clone();
+            for status in observed.status_mut().into_iter().flat_map(|it| &mut it.groups) {
+                change(&node, status);
             }
         }
         let history = History::new(script.header(), events);
@@ -150,14 +145,9 @@ mod tests {
         events.retain(|event| !matches!(event, Event::Observed(observed) if observed.node == "n3"));
         for event in &mut events {
             let Event::Observed(observed) = event else { continue };
-            for status in observed
-                .status
-                .as_mut()
-                .map(std::sync::Arc::make_mut)
-                .into_iter()
-                .flat_map(|status| &mut status.groups)
-            {
-                status.digest += u64::from(observed.node == "n2" && status.digest != 0);
+            let node = observed.node.clone();
+            for status in observed.status_mut().into_iter().flat_map(|it| &mut it.groups) {
+                status.digest += u64::from(node == "n2" && status.digest != 0);
             }
         }
         let history = History::new(script.header(), events);
