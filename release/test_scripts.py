@@ -56,5 +56,6 @@ def test_action_passes_only_a_run_that_is_shown_to_be_no_worse(script, tmp_path)
         (tmp_path / "outage.yaml").write_text(SCENARIO.format(seconds))
         ended = script("action.sh", **inputs, OPTIONS=f"--backend sim --repeat {runs}", BASELINE=baseline, RESULTS=results)
         assert ended.returncode == status, results
+    assert "no scenario ran" in script("action.sh", **inputs, OPTIONS="--help", BASELINE="", RESULTS="none").stdout
     summary = (tmp_path / "summary.md").read_text()
     assert summary.count("### Compared") == 4 and "### outage seed 1" in summary
