@@ -3,7 +3,8 @@
 
 Usage: .ci/soak.py FIREDRILL OUT PRESET [MINUTES]
 
-Each row has the medians of eight minutes. The exit code is that of the run.
+Each row has the medians of eight minutes. Memory is anonymous resident memory, without the program file, whose pages the kernel may drop.
+The exit code is that of the run.
 """
 
 import json
@@ -33,7 +34,7 @@ def scenario(preset, minutes):
 
 def usage(pid):
     status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-    return int(status["VmRSS"].split()[0]) / 1024, len(list(Path(f"/proc/{pid}/fd").iterdir())), int(status["Threads"])
+    return int(status["RssAnon"].split()[0]) / 1024, len(list(Path(f"/proc/{pid}/fd").iterdir())), int(status["Threads"])
 
 
 def driver_usage(pid):
