@@ -336,6 +336,8 @@ impl Service for ChatService {
     }
 
     async fn shut_down(&mut self) {
+        // This ends their timed reads.
+        self.features.clear();
         self.stop_sending().await;
     }
 }

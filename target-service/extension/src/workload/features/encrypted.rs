@@ -230,7 +230,7 @@ impl Feature for Encrypted {
         devices.conversation_shard(turn / EXCHANGE)
     }
 
-    async fn attempt(&self, devices: &Devices, turn: u64) -> Called {
+    async fn attempt(&self, devices: &Arc<Devices>, turn: u64) -> Called {
         let (number, item) = (turn / EXCHANGE, devices.item(turn));
         let exchange = Arc::clone(lock(&self.exchanges).entry(number).or_default());
         let exchange = &mut *exchange.lock().await;

@@ -1,8 +1,9 @@
-//! The `self_destruct` and `story` loads. Each item is read just before and just after its expiry, and at random.
+//! The `self_destruct` and `story` loads. The load writes items and reads them at random. Each item is also read just
+//! before and just after its expiry, on a timer of its own, so that the load's rate cannot delay those reads.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Mutex,
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -14,9 +15,10 @@ use firedrill_core::{
 };
 use firedrill_proto::chat::v1::{PostStoryRequest, SendResponse, StoriesRequest};
 use target_service::chat::validate::{STORIES_MAX, STORY_MS};
+use tokio::{sync::Semaphore, task::JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Called, Feature, devices::Devices};
+use super::{Called, Feature, as_attempt, devices::Devices};
 use crate::{check::features::EXPIRY_TOLERANCE, history::Observation};
 
 /// One operation in this many writes.
@@ -27,53 +29,68 @@ const ITEMS_MAX: u64 = 20_000;
 const AWAITED_TTL_MAX: Duration = Duration::from_secs(120);
 /// One step of that wait.
 const WAIT_STEP: Duration = Duration::from_millis(100);
+/// Keeps a timed read clear of the checks' tolerance.
+const MARGIN: Duration = Duration::from_millis(20);
+/// How long the read after an expiry is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+/// How many timed reads are retried at once. An outage would otherwise end in a flood of them.
+const RETRIES_MAX: usize = 16;
 
 pub(super) struct Expiring {
     is_story: bool,
     ttl_ms: u64,
+    retries: Arc<Semaphore>,
     state: Mutex<State>,
 }
 
-/// Item `n` is written by device `n`.
 #[derive(Default)]
 struct State {
-    acknowledged: BTreeMap<u64, SendResponse>,
-    /// The reads that are planned, by time and item.
-    due: BTreeSet<(Nanos, u64)>,
-    /// The planned time of each item's read that has begun and has no response yet.
-    unanswered: BTreeMap<u64, Nanos>,
+    /// When each item was first offered.
+    offered: BTreeMap<u64, Nanos>,
+    acknowledged: BTreeMap<u64, Item>,
+    timed_reads: JoinSet<()>,
+    /// When the last of them is due.
+    last_due: Nanos,
     /// Selects the device that views a story.
     reads: u64,
 }
 
-impl State {
-    /// Returns the item to read: that of a planned read that is due, or else of one that may have failed, or else any.
-    fn next_read(&mut self, now: Nanos, random: u64) -> Option<u64> {
-        if let Some((at, item)) = self.due.first().copied().filter(|it| it.0 <= now) {
-            self.due.pop_first();
-            self.unanswered.insert(item, at);
-            return Some(item);
-        }
-        key_from(&self.unanswered, random).or_else(|| key_from(&self.acknowledged, random))
-    }
-
-    fn note_response(&mut self, item: u64, began: Nanos) {
-        if self.unanswered.get(&item).is_some_and(|planned| *planned <= began) {
-            self.unanswered.remove(&item);
-        }
-    }
-
-    /// Returns the earliest planned read that has no response, whether or not it has begun.
-    fn first_unread(&mut self) -> Option<(Nanos, u64)> {
-        let begun = std::mem::take(&mut self.unanswered).into_iter();
-        self.due.extend(begun.map(|(item, at)| (at, item)));
-        self.due.first().copied()
-    }
+/// Item `number` is written by device `number`.
+#[derive(Clone, Copy)]
+struct Item {
+    number: u64,
+    /// `None` for a story.
+    sent: Option<SendResponse>,
 }
 
-/// Returns the first key from `start` on, wrapping around.
-fn key_from<T>(items: &BTreeMap<u64, T>, start: u64) -> Option<u64> {
-    items.range(start..).chain(items).next().map(|it| *it.0)
+impl Item {
+    async fn read(self, devices: &Devices, viewer: u64) -> Called {
+        let (item, user, began) = (
+            devices.item(self.number),
+            devices.caller(self.number).user,
+            devices.now(),
+        );
+        let body = if let Some(sent) = self.sent {
+            devices.fetch(self.number + 1, item, sent).await?
+        } else {
+            let request = |caller| StoriesRequest { caller, epoch: 0, user };
+            let stories = devices.call(viewer, request).await?.stories;
+            stories.into_iter().find(|it| it.id == item).map(|it| it.body)
+        };
+        let hash = body.as_deref().map(xxh3_64);
+        devices.record(began, Observation::Read { item, hash });
+        Ok(())
+    }
+
+    /// Reads it at `at`, and retries for `timeout`. The final read covers an item whose reads all fail.
+    async fn read_at(self, devices: Arc<Devices>, retries: Arc<Semaphore>, at: Nanos, timeout: Duration) {
+        devices.chat.plan.engine.clock.sleep_until(at).await;
+        let read = || as_attempt(self.read(&devices, self.number + 1));
+        if read().await.result.is_err() {
+            let _permit = retries.acquire().await;
+            drop(devices.chat.retry_until("expiry", at.plus(timeout), read).await);
+        }
+    }
 }
 
 impl Expiring {
@@ -81,6 +98,7 @@ impl Expiring {
         Self {
             is_story: false,
             ttl_ms,
+            retries: Arc::new(Semaphore::new(RETRIES_MAX)),
             state: Mutex::default(),
         }
     }
@@ -100,8 +118,9 @@ impl Expiring {
         }
     }
 
-    async fn write(&self, devices: &Devices, number: u64) -> Called {
+    async fn write(&self, devices: &Arc<Devices>, number: u64) -> Called {
         let (item, began) = (devices.item(number), devices.now());
+        let offered = *lock(&self.state).offered.entry(number).or_insert(began);
         let body = Bytes::from(format!("item {item}, which expires"));
         devices.record(
             began,
@@ -121,48 +140,34 @@ impl Expiring {
                 })
                 .await?;
             devices.record(began, Observation::Acknowledged { item });
-            SendResponse::default()
+            None
         } else {
-            devices.send((number, number + 1), item, body, self.ttl_ms).await?
+            Some(devices.send((number, number + 1), item, body, self.ttl_ms).await?)
         };
-        let (mut state, expiry) = (
-            lock(&self.state),
-            devices.now().plus(Duration::from_millis(self.ttl_ms)),
-        );
-        state.acknowledged.insert(number, sent);
-        state
-            .due
-            .extend([expiry.minus(EXPIRY_TOLERANCE * 2), expiry.plus(EXPIRY_TOLERANCE)].map(|at| (at, number)));
+        let (mut state, written) = (lock(&self.state), Item { number, sent });
+        if state.acknowledged.insert(number, written).is_some() {
+            return Ok(());
+        }
+        let (now, ttl) = (devices.now(), Duration::from_millis(self.ttl_ms));
+        // The first read must end before the tolerance begins. It should take no longer than the write did.
+        let before = offered.plus(ttl).minus(EXPIRY_TOLERANCE + MARGIN + now.since(began));
+        state.last_due = now.plus(ttl + EXPIRY_TOLERANCE + MARGIN);
+        for (at, timeout) in [(before, EXPIRY_TOLERANCE), (state.last_due, RETRY_TIMEOUT)] {
+            let read = written.read_at(Arc::clone(devices), Arc::clone(&self.retries), at, timeout);
+            state.timed_reads.spawn(read);
+        }
         Ok(())
     }
 
     async fn read(&self, devices: &Devices, number: u64) -> Called {
-        let (reader, sent) = {
+        let (viewer, item) = {
             let state = &mut *lock(&self.state);
             state.reads += 1;
             (state.reads, state.acknowledged.get(&number).copied())
         };
         // The final reads have taken it.
-        let Some(sent) = sent else { return Ok(()) };
-        let (item, user, began) = (devices.item(number), devices.caller(number).user, devices.now());
-        let body = if self.is_story {
-            let stories = devices
-                .call(reader, |caller| StoriesRequest { caller, epoch: 0, user })
-                .await?
-                .stories;
-            stories.into_iter().find(|it| it.id == item).map(|it| it.body)
-        } else {
-            devices.fetch(number + 1, item, sent).await?
-        };
-        devices.record(
-            began,
-            Observation::Read {
-                item,
-                hash: body.as_deref().map(xxh3_64),
-            },
-        );
-        lock(&self.state).note_response(number, began);
-        Ok(())
+        let Some(item) = item else { return Ok(()) };
+        item.read(devices, viewer).await
     }
 
     /// Warns that the run ends before its last items expire.
@@ -180,14 +185,14 @@ impl Expiring {
 #[async_trait]
 impl Feature for Expiring {
     fn choose(&self, devices: &Devices, number: u64) -> u64 {
-        let (mut state, latest) = (lock(&self.state), (number / CYCLE).min(self.limit(devices) - 1));
+        let (state, latest) = (lock(&self.state), (number / CYCLE).min(self.limit(devices) - 1));
         if number == latest * CYCLE {
             return latest * 2;
         }
         let random = xxh3_64(&number.to_le_bytes()) % (latest + 1);
-        let read = state.next_read(devices.now(), random);
+        let read = state.acknowledged.range(random..).chain(&state.acknowledged).next();
         // With nothing to read yet, the latest write is repeated.
-        read.map_or(latest * 2, |item| item * 2 + 1)
+        read.map_or(latest * 2, |it| it.0 * 2 + 1)
     }
 
     fn shard(&self, devices: &Devices, turn: u64) -> String {
@@ -197,7 +202,7 @@ impl Feature for Expiring {
         }
     }
 
-    async fn attempt(&self, devices: &Devices, turn: u64) -> Called {
+    async fn attempt(&self, devices: &Arc<Devices>, turn: u64) -> Called {
         match turn % 2 {
             0 => self.write(devices, turn / 2).await,
             _ => self.read(devices, turn / 2).await,
@@ -205,47 +210,18 @@ impl Feature for Expiring {
     }
 
     async fn read_back(&self, devices: &Devices) -> Called<bool> {
-        let planned = lock(&self.state).first_unread();
-        match planned {
-            Some(_) if Duration::from_millis(self.ttl_ms) > AWAITED_TTL_MAX => {
-                self.warn_of_unseen_expiry(devices);
-                lock(&self.state).due.clear();
-            }
-            Some((at, _)) if at > devices.now() => devices.chat.plan.engine.clock.sleep(WAIT_STEP).await,
-            Some(read) => {
-                self.read(devices, read.1).await?;
-                lock(&self.state).due.remove(&read);
-            }
-            None => {
-                let Some(item) = lock(&self.state).acknowledged.keys().next().copied() else {
-                    return Ok(false);
-                };
-                self.read(devices, item).await?;
-                lock(&self.state).acknowledged.remove(&item);
-            }
+        if lock(&self.state).last_due <= devices.now() {
+            let Some(item) = lock(&self.state).acknowledged.keys().next().copied() else {
+                return Ok(false);
+            };
+            self.read(devices, item).await?;
+            lock(&self.state).acknowledged.remove(&item);
+        } else if Duration::from_millis(self.ttl_ms) > AWAITED_TTL_MAX {
+            self.warn_of_unseen_expiry(devices);
+            lock(&self.state).last_due = Nanos(0);
+        } else {
+            devices.chat.plan.engine.clock.sleep(WAIT_STEP).await;
         }
         Ok(true)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn planned_read_is_repeated_until_it_has_a_response() {
-        let mut state = State {
-            acknowledged: (0..4).map(|item| (item, SendResponse::default())).collect(),
-            due: [(Nanos(10), 1), (Nanos(20), 2), (Nanos(40), 3)].into(),
-            ..State::default()
-        };
-        // A failed read does not delay one that is due.
-        let reads = [5, 10, 15, 20].map(|now| state.next_read(Nanos(now), 0));
-        assert_eq!(reads, [0, 1, 1, 2].map(Some));
-        state.note_response(1, Nanos(15));
-        // This one began too early to show the expiry.
-        state.note_response(2, Nanos(19));
-        assert_eq!(state.next_read(Nanos(30), 0), Some(2));
-        assert_eq!(state.first_unread(), Some((Nanos(20), 2)));
     }
 }

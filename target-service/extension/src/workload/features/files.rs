@@ -1,5 +1,7 @@
 //! The `file` load. Contents are generated and hashed chunk by chunk, so no file is ever in memory.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use firedrill_core::base::RngStreams;
 use firedrill_proto::chat::v1::{CreateFileRequest, ReadFileRequest, WriteFileRequest};
@@ -200,7 +202,7 @@ impl Feature for Files {
         devices.account_shard(turn % self.users.len() as u64)
     }
 
-    async fn attempt(&self, devices: &Devices, turn: u64) -> Called {
+    async fn attempt(&self, devices: &Arc<Devices>, turn: u64) -> Called {
         let owner = turn % self.users.len() as u64;
         let mut user = self.users[owner as usize].lock().await;
         if user.transfer.is_none() {

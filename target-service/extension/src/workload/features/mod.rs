@@ -59,7 +59,7 @@ trait Feature: Send + Sync {
     fn shard(&self, devices: &Devices, turn: u64) -> String;
 
     /// Makes one attempt at operation `turn`. It can be cancelled at any await.
-    async fn attempt(&self, devices: &Devices, turn: u64) -> Called;
+    async fn attempt(&self, devices: &Arc<Devices>, turn: u64) -> Called;
 
     /// Makes the next of the reads after the load. Returns false once there is none.
     async fn read_back(&self, devices: &Devices) -> Called<bool>;
@@ -67,7 +67,7 @@ trait Feature: Send + Sync {
 
 /// A load whose devices have logged in.
 pub(super) struct FeatureLoad {
-    devices: Devices,
+    devices: Arc<Devices>,
     feature: Box<dyn Feature>,
 }
 
@@ -113,6 +113,7 @@ pub(super) async fn prepare(chat: Arc<ChatState>) -> Result<Vec<Arc<FeatureLoad>
                 error.reason
             ))
         })?;
+        let devices = Arc::new(devices);
         loads.push(Arc::new(FeatureLoad { devices, feature }));
     }
     Ok(loads)

@@ -1,6 +1,9 @@
 //! The `pin` load. Two devices of a user change the list that they last saw at once, and one of them loses.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use async_trait::async_trait;
 use firedrill_core::base::Nanos;
@@ -79,7 +82,7 @@ impl Feature for Pins {
         devices.account_shard(turn)
     }
 
-    async fn attempt(&self, devices: &Devices, turn: u64) -> Called {
+    async fn attempt(&self, devices: &Arc<Devices>, turn: u64) -> Called {
         let list = read(devices, turn).await?;
         tokio::try_join!(
             toggle(devices, turn, list.clone()),
