@@ -5,7 +5,7 @@ use std::{
     ffi::OsStr,
     fs::File,
     io::Read as _,
-    os::unix::{ffi::OsStrExt as _, fs::PermissionsExt as _},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -26,8 +26,8 @@ pub fn find_program(program: &str) -> Option<PathBuf> {
     })
 }
 
-/// Describes why `program` cannot start, if it is a script whose `#!` line names a file that is not a program.
-pub(crate) fn missing_interpreter(program: &str) -> Option<String> {
+/// Names the interpreter and the remedy, if `program` is a script whose `#!` line names a program that is missing.
+pub(crate) fn missing_interpreter(program: &str, has_own_path: bool) -> Option<String> {
     let (script, mut start) = (find_program(program)?, Vec::new());
     File::open(&script)
         .ok()?
@@ -35,14 +35,20 @@ pub(crate) fn missing_interpreter(program: &str) -> Option<String> {
         .read_to_end(&mut start)
         .ok()?;
     // To the kernel, a carriage return is part of the name.
-    let mut words = start.strip_prefix(b"#!")?.split(|it| b" \t\n".contains(it));
-    let interpreter = Path::new(OsStr::from_bytes(words.find(|it| !it.is_empty())?));
-    (interpreter.is_absolute() && !is_program(interpreter)).then(|| {
-        format!(
-            "the interpreter {interpreter:?}; install it, or correct line 1 of {}",
-            script.display()
-        )
-    })
+    let line = std::str::from_utf8(start.strip_prefix(b"#!")?.split(|it| *it == b'\n').next()?).ok()?;
+    let words = Vec::from_iter(line.split([' ', '\t']).filter(|it| !it.is_empty()));
+    let missing = match words[..] {
+        [first, ..] if first.starts_with('/') && !is_program(Path::new(first)) => first,
+        // Anything else depends on the node's directory or environment.
+        ["/usr/bin/env", name] if !has_own_path && !name.contains(['/', '=']) && !name.starts_with('-') => {
+            find(name).is_none().then_some(name)?
+        }
+        _ => return None,
+    };
+    Some(format!(
+        "the interpreter {missing:?}; install it, or correct line 1 of {}",
+        script.display()
+    ))
 }
 
 fn find_in(program: &str, path: &OsStr) -> Option<PathBuf> {

@@ -60,7 +60,7 @@ pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
         return Some(format!("system `{}`: {problem}", spec.name));
     }
     let program = driver.command.first()?;
-    if let Some(interpreter) = missing_interpreter(program) {
+    if let Some(interpreter) = missing_interpreter(program, false) {
         return Some(format!("the driver of system `{}` needs {interpreter}", spec.name));
     }
     let remedy = match program.as_str() {
@@ -100,7 +100,11 @@ pub fn missing_for_clock_faults(spec: &SystemSpec) -> Option<String> {
 }
 
 fn missing_program(system: &str, command: &CommandSpec) -> Option<String> {
-    if let Some(interpreter) = command.command.first().and_then(|it| missing_interpreter(it)) {
+    if let Some(interpreter) = command
+        .command
+        .first()
+        .and_then(|it| missing_interpreter(it, command.env.contains_key("PATH")))
+    {
         return Some(format!("system `{system}` needs {interpreter}"));
     }
     let program = first_missing_program(command, |program| find_program(program).is_some());
@@ -223,6 +227,8 @@ mod tests {
         for (line, is_missing) in [
             ("#! /bin/sh -e\n", false),
             ("#!/absent/sh\n", true),
+            ("#!/usr/bin/env sh\n", false),
+            ("#!/usr/bin/env absent-sh\n", true),
             ("#!/bin/sh\r\n", true),
         ] {
             std::fs::write(&script, line).unwrap();
