@@ -33,13 +33,14 @@ const WAIT_STEP: Duration = Duration::from_millis(100);
 const MARGIN: Duration = Duration::from_millis(20);
 /// How long the read after an expiry is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
-/// How many timed reads are retried at once. An outage would otherwise end in a flood of them.
-const RETRIES_MAX: usize = 16;
+/// How many timed reads of one user's items are retried at once. An outage would otherwise end in a flood of them.
+const RETRIES_MAX: usize = 4;
+/// The limit of timed reads before an expiry.
+const APPROACHES_MAX: usize = 4;
 
 pub(super) struct Expiring {
     is_story: bool,
     ttl_ms: u64,
-    retries: Arc<Semaphore>,
     state: Mutex<State>,
 }
 
@@ -51,6 +52,8 @@ struct State {
     timed_reads: JoinSet<()>,
     /// When the last of them is due.
     last_due: Nanos,
+    /// By user, so that a shard that is down does not hold up the reads of another.
+    retries: BTreeMap<u64, Arc<Semaphore>>,
     /// Selects the device that views a story.
     reads: u64,
 }
@@ -83,12 +86,26 @@ impl Item {
     }
 
     /// Reads it at `at`, and retries for `timeout`. The final read covers an item whose reads all fail.
-    async fn read_at(self, devices: Arc<Devices>, retries: Arc<Semaphore>, at: Nanos, timeout: Duration) {
+    async fn read_at(self, devices: &Devices, retries: &Semaphore, at: Nanos, timeout: Duration) {
         devices.chat.plan.engine.clock.sleep_until(at).await;
-        let read = || as_attempt(self.read(&devices, self.number + 1));
+        let read = || as_attempt(self.read(devices, self.number + 1));
         if read().await.result.is_err() {
             let _permit = retries.acquire().await;
             drop(devices.chat.retry_until("expiry", at.plus(timeout), read).await);
+        }
+    }
+
+    /// Reads it so that a response arrives just before `end`. Each read is timed by the latency of the call before it.
+    async fn read_until(self, devices: &Devices, retries: &Semaphore, end: Nanos, mut latency: Duration) {
+        // The first read is early, in case the service has become slower since the write.
+        latency += EXPIRY_TOLERANCE;
+        for _ in 0..APPROACHES_MAX {
+            let at = end.minus(latency + MARGIN).max(devices.now());
+            self.read_at(devices, retries, at, latency).await;
+            latency = devices.now().since(at);
+            if devices.now().plus(latency.max(MARGIN * 2)) > end {
+                return;
+            }
         }
     }
 }
@@ -98,7 +115,6 @@ impl Expiring {
         Self {
             is_story: false,
             ttl_ms,
-            retries: Arc::new(Semaphore::new(RETRIES_MAX)),
             state: Mutex::default(),
         }
     }
@@ -149,13 +165,20 @@ impl Expiring {
             return Ok(());
         }
         let (now, ttl) = (devices.now(), Duration::from_millis(self.ttl_ms));
-        // The first read must end before the tolerance begins. It should take no longer than the write did.
-        let before = offered.plus(ttl).minus(EXPIRY_TOLERANCE + MARGIN + now.since(began));
-        state.last_due = now.plus(ttl + EXPIRY_TOLERANCE + MARGIN);
-        for (at, timeout) in [(before, EXPIRY_TOLERANCE), (state.last_due, RETRY_TIMEOUT)] {
-            let read = written.read_at(Arc::clone(devices), Arc::clone(&self.retries), at, timeout);
-            state.timed_reads.spawn(read);
-        }
+        let (before, after) = (
+            offered.plus(ttl).minus(EXPIRY_TOLERANCE),
+            now.plus(ttl + EXPIRY_TOLERANCE + MARGIN),
+        );
+        state.last_due = after;
+        let retries = state.retries.entry(number % devices.users);
+        let retries = Arc::clone(retries.or_insert_with(|| Arc::new(Semaphore::new(RETRIES_MAX))));
+        let devices = Arc::clone(devices);
+        state.timed_reads.spawn(async move {
+            tokio::join!(
+                written.read_until(&devices, &retries, before, now.since(began)),
+                written.read_at(&devices, &retries, after, RETRY_TIMEOUT)
+            );
+        });
         Ok(())
     }
 
