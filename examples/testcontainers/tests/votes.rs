@@ -49,12 +49,15 @@ async fn store_recovers_and_keeps_acknowledged_writes() -> TestResult {
     let cluster = builder.lag_p99(secs(1)).hold(secs(1)).start().await?;
     let load = cluster.load(Put::per_second(50).probe(50)).start().await?;
     load.steady(secs(1)).await?;
-    let recovery = cluster
-        .kill(Target::All)
-        .await?
-        .heal_and_recover(RESTART_TIMEOUT)
-        .await?;
-    load.finish().await?.verdict()?;
+    let killed = cluster.kill(Target::All).await?;
+    let fault = killed.id().to_owned();
+    // Redis can restart so quickly that too few writes would meet the fault.
+    #[expect(clippy::disallowed_methods, reason = "this is the length of the outage")]
+    tokio::time::sleep(secs(1)).await;
+    killed.heal().await?;
+    let run = load.finish().await?;
+    run.verdict()?;
+    let recovery = run.recovery(&fault).ok_or("the kill was not measured")?;
     assert!(recovery.time_to_first_success < RESTART_TIMEOUT, "{recovery}");
     Ok(())
 }

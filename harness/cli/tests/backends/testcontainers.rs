@@ -60,7 +60,7 @@ async fn kill_and_isolate(builder: Builder) -> Result {
     let isolated = cluster.isolate(n1(), Plane::Client).await?;
     assert_eq!(ask(address, "ECHO restarted"), "restarted");
     firedrill::base::RunClock::start().sleep(millis(300)).await;
-    isolated.heal_and_recover(secs(30)).await?;
+    isolated.heal().await?;
     let run = load.finish().await?;
     run.verdict()?;
     let recovery = run.recovery(&id).expect("the kill was measured");
