@@ -309,13 +309,14 @@ impl<'a> PrefixSums<'a> {
         let released = last.map(done).max().unwrap_or(to).min(to.plus(allowed));
         let later = self.samples[end..].iter().zip(self.samples.iter().skip(end + 1));
         let later = later.take_while(|(s, _)| s.intended < released.max(served));
-        let mut is_seen = false;
+        let (mut is_seen, mut served_lag) = (false, Duration::ZERO);
         for (sample, next) in later.filter(|(s, _)| s.ok && self.baseline.is_held(s)) {
             // An operation whose wait is short beside its distance from the outage is unrelated.
             let (distance, waited) = (sample.intended.since(to), sample.latency());
             let together = Duration::from_nanos(sample.done.0.abs_diff(served.0)) <= self.baseline.normal_latency();
             if together && distance <= 4 * waited {
-                (to, is_seen) = (served.max(to), true);
+                // The harness may have recorded their responses late.
+                (to, is_seen, served_lag) = (served.max(to), true, served_lag.max(sample.lag));
             } else if distance <= waited && sample.intended < released {
                 to = next.intended.min(limit).max(to);
             }
@@ -324,7 +325,7 @@ impl<'a> PrefixSums<'a> {
         let (bound, normal) = (Duration::from_nanos(outage.to_bound), self.baseline.normal_latency());
         let moved = to.since(outage.to.replace(to).unwrap_or(to)) * u32::from(is_seen);
         let lag = self.samples.get(self.index(to)).map_or(Duration::ZERO, |s| s.lag);
-        let least = bound.min(normal + lag).max(self.spacing_at(to) + lag);
+        let least = bound.min(normal + lag).max(self.spacing_at(to) + lag).max(served_lag);
         let bound = bound.saturating_sub(moved).max(least);
         // An operation that was held only briefly looks normal.
         outage.to_bound = Nanos::from_duration(bound + released.since(to).min(normal)).0;

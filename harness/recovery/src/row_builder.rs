@@ -139,6 +139,8 @@ struct OutageSlice {
     /// The bound of the outage's own start, before clipping to the fault's effect.
     edge_bound: u64,
     to_bound: u64,
+    /// Whether its operations were slow only because the harness was late.
+    is_harness_lag: bool,
 }
 
 impl RowBuilder<'_> {
@@ -309,7 +311,9 @@ impl RowBuilder<'_> {
         // An outage that seems to end before `origin` may, within its bound, have ended after it.
         let bound = last.to_bound.saturating_sub(origin.0.saturating_sub(to.0));
         let bound = bound.max(self.spacing_at(to.max(origin)));
-        let sooner = to.since(self.certain(last, to).1);
+        // If only the harness was late at the end, the service may have been back since an earlier outage.
+        let harmful = slices.iter().rfind(|slice| !slice.is_harness_lag);
+        let sooner = to.since(harmful.map_or(origin, |slice| self.certain(slice, slice.to.unwrap_or(to)).1));
         let time = Measurement::interval(millis(to.since(origin)), millis(sooner), Nanos(bound).as_millis_f64());
         episode.widen(Some(origin), time)
     }
@@ -394,6 +398,7 @@ impl RowBuilder<'_> {
                     },
                     edge_bound: outage.from_bound,
                     to_bound: outage.to_bound,
+                    is_harness_lag: onset.is_none(),
                 });
             }
         }
@@ -428,7 +433,8 @@ impl RowBuilder<'_> {
         for sample in candidates.iter().filter(|s| is_affected(episode, s)) {
             good_in_a_row = if baseline.is_bad(sample) { 0 } else { good_in_a_row + 1 };
             recovered |= good_in_a_row >= OPERATIONS_MIN;
-            if !baseline.is_bad(sample) || !harmed(sample) {
+            // A stall of the harness must not take the place of the interruption that follows it.
+            if !baseline.is_bad(sample) || baseline.is_harness_lag(sample) || !harmed(sample) {
                 continue;
             }
             let from = sample.intended.max(episode.effective);
