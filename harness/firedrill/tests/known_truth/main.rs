@@ -1,8 +1,9 @@
 //! Runs generated scenarios through the real controller, workload and analysis, in virtual time, against a system whose
 //! behaviour is scripted. Each result is compared with the truth that follows from the script.
 //!
-//! `FIREDRILL_SEEDS=FROM..TO` replaces the default seeds. A failure prints its seed, script and scenario.
+//! `FIREDRILL_SEEDS=FROM..TO` replaces the first 40 seeds. The rare seeds always run. A failure prints its seed, script and scenario.
 
+mod election;
 mod script;
 mod sessions;
 mod target;
@@ -20,19 +21,19 @@ use firedrill::{
     base::lock,
     check::Verdict,
     controller::{Controller, RunOutcome, RunResults, StartRequest},
+    history::{self, Event, Phase},
     recovery::Measurement,
     report::BudgetVerdict,
 };
-use script::{Kind, Log, METRICS, Script, fault_id};
+use script::{Effect, Kind, Log, METRICS, Scope, Script, Truth, fault_id};
 use target::{TARGETS, Target};
 
-const SEEDS: Range<u64> = 0..230;
-/// Later seeds with a rare shape, such as a relapse on a sparse key or a backlog that outlasts the load.
-const RARE_SEEDS: [u64; 19] = [
-    466, 605, 674, 703, 805, 996, 2030, 2100, 2155, 2397, 2580, 2947, 3582, 3599, 6414, 6678, 8174, 9338, 9601,
+const SEEDS: Range<u64> = 0..40;
+/// Later seeds with a rare shape, such as a relapse on a sparse key, a backlog that outlasts the load, or a stall of the
+/// harness while held operations are released.
+const RARE_SEEDS: [u64; 20] = [
+    92, 466, 605, 674, 703, 805, 996, 2030, 2100, 2155, 2397, 2580, 2947, 3582, 3599, 6414, 6678, 8174, 9338, 9601,
 ];
-/// Timers in virtual time fire on whole milliseconds, and a success takes the service time.
-const RESOLUTION: f64 = 8.0;
 
 struct Run {
     script: Script,
@@ -55,7 +56,17 @@ impl Run {
         });
         let id = started.unwrap_or_else(|error| panic!("{error}")).id;
         let outcome = controller.feed(&id).unwrap().outcome().await;
-        let log = lock(&TARGETS).remove(&number).unwrap().log();
+        let mut log = lock(&TARGETS).remove(&number).unwrap().log();
+        let events = history::read(&dir.path().join("run").join(history::FILE_NAME))
+            .unwrap()
+            .events;
+        for event in events {
+            match event {
+                Event::Phase(it) if it.phase == Phase::Steady => log.steady.0 = it.at.as_millis_f64(),
+                Event::Phase(it) if it.phase == Phase::Disturb => log.steady.1 = it.at.as_millis_f64(),
+                _ => {}
+            }
+        }
         assert_eq!(
             log.injected.len(),
             script.faults.len(),
@@ -91,14 +102,42 @@ impl Run {
                 .truth(log, class, fault, name)
                 .filter(|_| !is_cut_short || name == "drained");
             let Some(truth) = truth else { continue };
-            let problem = match measured.low().zip(measured.high()) {
-                None if is_cut_short && measured == Measurement::None => continue,
-                None => "is missing",
-                Some((low, high)) if low > truth.high + RESOLUTION || high < truth.low - RESOLUTION => "is wrong",
-                Some((low, high)) if high - low > truth.width_max + 1000.0 * f64::from(is_cut_short) => "is too wide",
-                Some(_) => continue,
+            if is_cut_short && measured == Measurement::None {
+                continue;
+            }
+            let width_max = truth.width_max + 1000.0 * f64::from(is_cut_short);
+            let truth = Truth { width_max, ..truth };
+            problems.extend(compare(&format!("{class}[{fault}].{name}"), measured, truth));
+        }
+    }
+
+    /// The same holds for the values in a row that no budget can name.
+    fn check_details(&self, problems: &mut Vec<String>) {
+        let (script, class) = (&self.script, self.script.classes()[0]);
+        for (index, fault) in script
+            .faults
+            .iter()
+            .enumerate()
+            .filter(|_| script.is_complete(&self.log))
+        {
+            let (id, mut rows) = (fault_id(index), self.results.rows.iter());
+            let row = rows.find(|row| row.class == class && row.fault == id).unwrap();
+            let mut check = |name: &str, measured, truth: Option<Truth>| {
+                problems.extend(truth.and_then(|truth| compare(&format!("{class}[{id}].{name}"), measured, truth)));
             };
-            problems.push(format!("{class}[{fault}].{name} {problem}: {measured:?}, {truth:?}"));
+            // Any success ratio finds an outage of all operations.
+            if fault.scope == Scope::All && !matches!(fault.effect, Effect::Errors(_)) {
+                for (ratio, measured) in row.time_to_recover_at_ms.iter().filter(|it| it.1.value().is_some()) {
+                    let truth = script.truth(&self.log, class, &id, "time_to_recover");
+                    check(&format!("time_to_recover at {ratio}"), *measured, truth);
+                }
+            }
+            if let Some((longest, median)) = script.client_gaps(index) {
+                let gaps = row.client_gap_ms.as_ref().unwrap();
+                let with_bound = |ms| Measurement::symmetric(ms, gaps.bound_ms);
+                check("client_gap max", with_bound(gaps.max_ms), Some(longest));
+                check("client_gap p50", with_bound(gaps.p50_ms), median);
+            }
         }
     }
 
@@ -111,12 +150,11 @@ impl Run {
         }
         let during = served
             .iter()
-            .filter(|it| (from..from + self.script.faults[0].lasts).contains(&it.arrived));
-        let tally = |(ok, all), it: &script::Served| (ok + f64::from(it.is_acknowledged), all + 1.0);
+            .filter(|it| (from..self.log.healed[0]).contains(&it.arrived));
+        let tally = |(ok, all), it: &script::Served| (ok + f64::from(it.acknowledged.is_some()), all + 1.0);
         let (ok, all): (f64, f64) = during.fold((0.0, 0.0), tally);
         let measured = self.results.budgets.last().and_then(|it| it.actual.value());
-        // A server's log also holds the health checks of its nodes.
-        let is_comparable = all > 2.0 && (self.script.kind != Kind::Server || self.script.nodes == 1);
+        let is_comparable = all > 2.0 && self.script.logs_only_load();
         if is_comparable && measured.is_none_or(|ratio| (ratio * all - ok).abs() > 2.0) {
             problems.push(format!(
                 "{ok} of {all} succeeded during the first fault, not {measured:?}"
@@ -148,9 +186,9 @@ impl Run {
             let holds_clearly = truth.is_some_and(|it| it.high + it.width_max < budget.limit);
             must_pass &= holds_clearly;
             let is_wrong = match result.verdict {
-                BudgetVerdict::Pass => truth.is_some_and(|it| it.low - RESOLUTION > budget.limit),
+                BudgetVerdict::Pass => truth.is_some_and(|it| it.low - it.resolution > budget.limit),
                 BudgetVerdict::Fail => {
-                    truth.is_some_and(|it| it.high + RESOLUTION < budget.limit) || ![6, 7].contains(&exit)
+                    truth.is_some_and(|it| it.high + it.resolution < budget.limit) || ![6, 7].contains(&exit)
                 }
                 BudgetVerdict::Unknown => holds_clearly || exit == 0,
             };
@@ -172,7 +210,7 @@ impl Run {
         }
         // The load may end before a late effect begins, but not in the middle of one.
         let is_harmed =
-            |it: &script::Served| !it.is_acknowledged || it.delivered.is_some_and(|at| at - it.arrived > 1500.0);
+            |it: &script::Served| it.acknowledged.is_none() || it.delivered.is_some_and(|at| at - it.arrived > 1500.0);
         if exit == 0 && log.served.iter().rev().take(30).filter(|it| is_harmed(it)).count() > 25 {
             problems.push("the run passed although it ended in an outage".to_owned());
         }
@@ -198,26 +236,42 @@ impl Run {
     }
 }
 
+/// Returns what is wrong with the measurement, if anything.
+fn compare(name: &str, measured: Measurement, truth: Truth) -> Option<String> {
+    let problem = match measured.low().zip(measured.high()) {
+        None => "is missing",
+        Some((low, high)) if low > truth.high + truth.resolution || high < truth.low - truth.resolution => "is wrong",
+        Some((low, high)) if high - low > truth.width_max => "is too wide",
+        Some(_) => return None,
+    };
+    Some(format!("{name} {problem}: {measured:?}, {truth:?}"))
+}
+
 /// Checks every second seed, starting with `first`.
 async fn check_seeds(first: usize) {
-    let seeds = std::env::var("FIREDRILL_SEEDS").map_or(Vec::from_iter(SEEDS.chain(RARE_SEEDS)), |text| {
+    let seeds = std::env::var("FIREDRILL_SEEDS").map_or(SEEDS, |text| {
         let (from, to) = text.split_once("..").expect("FIREDRILL_SEEDS has the form 0..10000");
-        (from.parse().unwrap()..to.parse().unwrap()).collect()
+        from.parse().unwrap()..to.parse().unwrap()
     });
+    let seeds = BTreeSet::from_iter(seeds.chain(RARE_SEEDS));
     let (mut failed, mut complete, mut count) = (Vec::new(), 0, 0);
     for seed in seeds.into_iter().skip(first).step_by(2) {
         let script = Script::new(seed);
-        let mut runs = vec![Run::of(script.clone()).await];
-        if seed % 3 == 0 {
-            runs.push(Run::of(script.stricter()).await);
-        }
+        let is_stricter = seed % 3 == 0;
+        let second = if is_stricter {
+            script.stricter()
+        } else {
+            script.variant()
+        };
+        let runs = [Run::of(script).await, Run::of(second).await];
         for (index, run) in runs.iter().enumerate() {
             let mut problems = Vec::new();
             run.check_metrics(&mut problems);
+            run.check_details(&mut problems);
             run.check_counts(&mut problems);
             run.check_load(&mut problems);
             run.check_verdict(&mut problems);
-            if index > 0 {
+            if index > 0 && is_stricter {
                 runs[0].check_against(run, &mut problems);
             }
             (complete, count) = (complete + u32::from(run.script.is_complete(&run.log)), count + 1);

@@ -7,10 +7,18 @@ use std::fmt::Write as _;
 use rand::{RngExt as _, SeedableRng as _, seq::IndexedRandom as _};
 use rand_chacha::ChaCha8Rng;
 
+use crate::election::Election;
+
 /// The time that a healthy target takes to answer, and then to deliver.
 pub(crate) const SERVICE: f64 = 2.0;
 /// About the latency limit that the harness derives from that, if the scenario sets none.
 const DEFAULT_LIMIT: f64 = 25.0;
+/// Timers in virtual time fire on whole milliseconds, and a success takes the service time.
+const RESOLUTION: f64 = 8.0;
+/// Allows only for floating-point rounding.
+const EXACT: f64 = 1e-6;
+/// The longest time between two recorded statuses of a replica: 200 ms, one poll interval and two responses.
+const STATUS_GAP: f64 = 200.0 + 25.0 + 4.0 * SERVICE;
 /// A timeout that no effect reaches.
 const PATIENT: f64 = 60_000.0;
 
@@ -61,6 +69,10 @@ pub(crate) struct Fault {
     pub(crate) on_delivery: bool,
     /// When the effect applies, since the injection. It may begin late, outlast the heal and relapse.
     pub(crate) windows: Vec<(f64, f64)>,
+    /// `None` if the system has no replicas.
+    pub(crate) election: Option<Election>,
+    /// When the harness stalls, since the injection, and for how long. The stall delays its sends and timestamps.
+    pub(crate) stall: Option<(f64, f64)>,
 }
 
 #[derive(Clone, Debug)]
@@ -97,7 +109,7 @@ pub(crate) struct Served {
     /// `None` for a request or a probe.
     pub(crate) key: Option<u32>,
     pub(crate) node: u32,
-    pub(crate) is_acknowledged: bool,
+    pub(crate) acknowledged: Option<f64>,
     pub(crate) is_lost: bool,
     pub(crate) delivered: Option<f64>,
 }
@@ -107,6 +119,10 @@ pub(crate) struct Served {
 pub(crate) struct Log {
     /// When each fault was injected.
     pub(crate) injected: Vec<f64>,
+    /// The start and the end of the steady phase, which the controller chooses.
+    pub(crate) steady: (f64, f64),
+    /// When each fault was healed.
+    pub(crate) healed: Vec<f64>,
     pub(crate) served: Vec<Served>,
 }
 
@@ -116,9 +132,23 @@ pub(crate) struct Truth {
     pub(crate) low: f64,
     pub(crate) high: f64,
     pub(crate) width_max: f64,
+    /// How far a measured interval may miss these values.
+    pub(crate) resolution: f64,
 }
 
-pub(crate) const METRICS: [&str; 8] = [
+impl Truth {
+    fn exactly(value: f64, width_max: f64) -> Self {
+        Self {
+            low: value,
+            high: value,
+            width_max,
+            resolution: EXACT,
+        }
+    }
+}
+
+/// The first four never fall under a stricter setting, and the first five get budgets.
+pub(crate) const METRICS: [&str; 14] = [
     "downtime",
     "worst_gap",
     "time_to_recover",
@@ -127,6 +157,12 @@ pub(crate) const METRICS: [&str; 8] = [
     "time_to_first_success_after_heal",
     "time_to_impact",
     "drained",
+    "detect",
+    "failover",
+    "replica_catch_up",
+    "relapses",
+    "goodput",
+    "lost_user_seconds",
 ];
 
 pub(crate) fn fault_id(index: usize) -> String {
@@ -252,7 +288,55 @@ impl Script {
             scope,
             on_delivery,
             windows,
+            election: None,
+            stall: None,
         }
+    }
+
+    /// Returns the script for the second run of this seed, unless [`Self::stricter`] gives it.
+    ///
+    /// The system has replicas that elect a new leader after each fault, or its faults are three short bursts. For every
+    /// second such seed, the harness also stalls near the start or the end of each outage.
+    pub(crate) fn variant(&self) -> Self {
+        let (mut variant, rng) = (self.clone(), &mut ChaCha8Rng::seed_from_u64(!self.seed));
+        if self.seed.is_multiple_of(5) {
+            let (on, off) = (between(rng, 150, 500), between(rng, 150, 500));
+            let burst = |index: u8| Fault {
+                at: self.faults[0].at + f64::from(index) * (on + off),
+                lasts: on,
+                effect: Effect::Refuse,
+                scope: Scope::All,
+                on_delivery: false,
+                windows: vec![(0.0, on)],
+                election: None,
+                stall: None,
+            };
+            variant.faults = (0..3).map(burst).collect();
+            (variant.rate, variant.probe) = (between(rng, 80, 250), Some(50.0));
+            (variant.success_percent, variant.p99) = (99.9, Some(50.0));
+        } else {
+            for fault in &mut variant.faults {
+                let detect = between(rng, 20, 400);
+                fault.election = Some(Election {
+                    detect,
+                    failover: detect + between(rng, 1, 500),
+                    replica_catch_up: between(rng, 10, 900),
+                });
+            }
+        }
+        if self.seed % 3 == 2 {
+            // A stall in an earlier burst could move the next one.
+            let skipped = if variant.has_replicas() { 0 } else { 2 };
+            for fault in &mut variant.faults[skipped..] {
+                let edge = pick(rng, &[fault.windows[0].0, fault.end()]);
+                fault.stall = Some(((edge - between(rng, 0, 150)).max(1.0), between(rng, 20, 200)));
+            }
+        }
+        variant
+    }
+
+    pub(crate) fn has_replicas(&self) -> bool {
+        self.faults[0].election.is_some()
     }
 
     /// Returns the same script with one setting made stricter.
@@ -384,6 +468,13 @@ expect:
             low: a.low.max(b.low),
             high: a.high.max(b.high),
             width_max: a.width_max.max(b.width_max),
+            resolution: a.resolution.max(b.resolution),
+        };
+        let sum = |a: Truth, b: Truth| Truth {
+            low: a.low + b.low,
+            high: a.high + b.high,
+            width_max: a.width_max + b.width_max,
+            resolution: a.resolution.max(b.resolution),
         };
         let shifted = |(index, it): (usize, Truth)| {
             let shift = |ms: f64| {
@@ -393,28 +484,53 @@ expect:
                     0.0
                 }
             };
+            // A stall could have hidden an effect of this fault, which would move the run's recovery this far.
+            let doubt = match self.faults[index].stall {
+                Some(_) if it.high == 0.0 => log.injected[index] - log.injected[0],
+                _ => 0.0,
+            };
             Truth {
                 low: shift(it.low),
                 high: shift(it.high),
-                width_max: it.width_max + shift(it.high) - it.high - (shift(it.low) - it.low),
+                width_max: it.width_max + doubt + shift(it.high) - it.high - (shift(it.low) - it.low),
+                ..it
             }
         };
         let mut each = each?.into_iter();
         match (selector, metric) {
-            ("every", _) | (_, "worst_gap" | "time_to_first_success") => each.reduce(worst),
-            (_, "downtime") => each.reduce(|a, b| Truth {
-                low: a.low + b.low,
-                high: a.high + b.high,
-                width_max: a.width_max + b.width_max,
-            }),
+            ("every", _) | (_, "worst_gap" | "time_to_first_success" | "detect" | "failover") => each.reduce(worst),
+            (_, "downtime" | "lost_user_seconds") => each.reduce(sum),
+            // Each outage after the first is a relapse of the run.
+            (_, "relapses") => each.reduce(|a, b| sum(sum(a, b), Truth::exactly(1.0, 0.0))),
             (_, "time_to_recover") => each.enumerate().map(shifted).reduce(worst),
-            (_, "time_to_impact") => None,
+            (_, "time_to_impact" | "goodput") => None,
             _ => each.next_back(),
         }
     }
 
     fn truth_of(&self, log: &Log, class: &str, index: usize, metric: &str) -> Option<Truth> {
         let (fault, injected) = (&self.faults[index], log.injected[index]);
+        // A stall can delay the heal.
+        let lasts = log.healed[index] - injected;
+        let stall = fault.stall.map_or(0.0, |(_, length)| length);
+        let polled = |time: fn(Election) -> f64, width_max: f64| {
+            fault
+                .election
+                .map(|it| Truth::exactly(time(it), width_max + 2.0 * stall))
+        };
+        match metric {
+            "detect" => return polled(|it| it.detect, 2.0 * STATUS_GAP),
+            "failover" => return polled(|it| it.failover, 2.0 * STATUS_GAP),
+            // After a short fault, no status shows that the replica is behind, so the bound reaches back to the heal.
+            "replica_catch_up" => {
+                return polled(
+                    |it| it.replica_catch_up,
+                    2.0 * (fault.election?.replica_catch_up + 2.0 * STATUS_GAP),
+                );
+            }
+            "goodput" => return self.goodput(log, index).filter(|_| class != "deliver"),
+            _ => {}
+        }
         let is_delivery = class == "deliver";
         let effect = match fault.effect {
             _ if fault.on_delivery && !is_delivery => Effect::Nothing,
@@ -434,18 +550,21 @@ expect:
         let edge = match effect {
             Effect::Errors(of_ten) => spacing * 200.0 / f64::from(of_ten),
             _ => spacing * 5.0 + 50.0,
-        };
+        } + 2.0 * stall;
+        // A refusal is immediate, so no timer blurs the edges of the outage.
+        let has_sharp_edges = effect == Effect::Refuse && scope == Scope::All && !is_delivery;
         let range = |low: f64, high: f64, edges: usize| Truth {
             low: low.max(0.0),
             high: high.max(0.0),
             width_max: edge * 2.0 * f64::from(u8::try_from(edges).unwrap()) + high.max(0.0) - low.max(0.0),
+            resolution: if has_sharp_edges { EXACT } else { RESOLUTION },
         };
         let exact = |value: f64| Some(range(value, value, 1));
         if metric == "drained" && !is_delivery {
             return None;
         }
         if effect == Effect::Nothing {
-            return exact(0.0).filter(|_| metric != "time_to_impact");
+            return exact(0.0).filter(|_| !["time_to_impact", "relapses"].contains(&metric));
         }
         // The last delivery of this fault that took longer than `limit`.
         let last_late = |limit: f64| {
@@ -464,6 +583,14 @@ expect:
             _ => 0.0,
         };
         let first_served = |since: f64, edges| range(first_end - since, (first_end - since).max(0.0) + turn, edges);
+        // A stall just before an outage looks like its start, in which only some operations are bad.
+        let after_stall = |truth: Truth| match fault.stall {
+            Some(_) if scope != Scope::All => Truth {
+                width_max: 2.0 * truth.width_max,
+                ..truth
+            },
+            _ => truth,
+        };
         let lengths = fault.windows.iter().map(|(from, to)| to - from);
         let (total, edges) = (lengths.sum::<f64>(), 2 * fault.windows.len());
         let is_total = matches!(
@@ -481,31 +608,90 @@ expect:
         match (metric, effect) {
             ("downtime", _) => Some(range(total + soonest - end, total + latest - end, edges)),
             ("time_to_recover", _) => Some(recovered(0.0)),
-            ("time_to_recover_after_heal", _) => Some(recovered(fault.lasts)),
+            ("time_to_recover_after_heal", _) => Some(recovered(lasts)),
             ("worst_gap", Effect::Delay(delay)) => Some(range(delay, delay + SERVICE, 2)),
             ("worst_gap", Effect::Errors(_)) => Some(range(0.0, end - begin, 2)),
             ("worst_gap", _) => Some(first_served(begin, 2)),
             ("time_to_first_success", _) if is_total => Some(first_served(0.0, 1)),
-            ("time_to_first_success_after_heal", _) if is_total && begin + edge < fault.lasts => {
-                let is_relapsed = fault.windows.get(1).is_some_and(|(from, _)| from - edge < fault.lasts);
-                Some(first_served(fault.lasts, 1)).filter(|_| !is_relapsed)
+            ("time_to_first_success_after_heal", _) if is_total && begin + edge < lasts => {
+                let is_relapsed = fault.windows.get(1).is_some_and(|(from, _)| from - edge < lasts);
+                Some(first_served(lasts, 1)).filter(|_| !is_relapsed)
             }
-            ("time_to_impact", Effect::Refuse) if first_end - begin > edge => exact(begin),
+            ("time_to_impact", Effect::Refuse) if first_end - begin > edge => exact(begin).map(after_stall),
             ("time_to_impact", Effect::Hold | Effect::Delay(_)) => {
                 Some(range(begin + self.limit() - 5.0, begin + self.limit() + 5.0, 1))
             }
-            ("drained", _) if !fault.on_delivery => Some(range(0.0, last_late(10.0) - fault.lasts, 1)),
+            ("relapses", Effect::Refuse | Effect::Hold | Effect::Delay(_)) if scope == Scope::All => {
+                Some(Truth::exactly((fault.windows.len() - 1) as f64, 0.0))
+            }
+            ("lost_user_seconds", _) if scope == Scope::All && soonest == end && !is_delivery => {
+                let lost_ms = match effect {
+                    Effect::Errors(of_ten) => total * f64::from(of_ten) / 10.0,
+                    // The last operations of each window are held for less than the latency limit.
+                    Effect::Hold => total - self.limit() * fault.windows.len() as f64,
+                    _ => total,
+                };
+                let users = match self.kind {
+                    Kind::Server => f64::from(self.keys),
+                    Kind::Store | Kind::Broker => 1.0,
+                    Kind::Registers => return None,
+                };
+                let width_ms = 2.0 * (total + edge * edges as f64);
+                Some(Truth::exactly(lost_ms / 1e3 * users, width_ms / 1e3 * users))
+            }
+            ("drained", _) if !fault.on_delivery => Some(range(0.0, last_late(10.0) - lasts, 1)),
             ("drained", Effect::Hold | Effect::Delay(_) | Effect::Backlog(_)) => {
                 // The backlog is back at its steady level while the last few messages are still on their way.
                 let soonest = last_late(4.0 * spacing).min(last_late(10.0) - 3.0 * spacing);
                 let last = last_late(10.0);
                 Some(range(
-                    if effect == Effect::Hold { last } else { soonest } - fault.lasts,
-                    last - fault.lasts,
+                    if effect == Effect::Hold { last } else { soonest } - lasts,
+                    last - lasts,
                     1,
                 ))
             }
             _ => None,
+        }
+    }
+
+    /// Returns whether the target's log holds only the load and its probe. A server also logs health checks.
+    pub(crate) fn logs_only_load(&self) -> bool {
+        self.kind != Kind::Server || self.nodes == 1
+    }
+
+    /// Returns the rate of the target's acknowledgements during a fault, relative to that in the steady phase.
+    fn goodput(&self, log: &Log, index: usize) -> Option<Truth> {
+        let rate = |from: f64, to: f64| {
+            let acknowledged = log.served.iter().filter_map(|it| it.acknowledged);
+            acknowledged.filter(|at| (from..to).contains(at)).count() as f64 / (to - from)
+        };
+        let (from, to) = (log.injected[index], log.healed[index]);
+        let ratio = rate(from, to) / rate(log.steady.0, log.steady.1);
+        (to - from >= 1000.0 && self.logs_only_load()).then(|| Truth::exactly(ratio, 0.6))
+    }
+
+    /// Returns the longest wait of any client during a fault, and the median of the clients' longest waits if the
+    /// script determines it.
+    pub(crate) fn client_gaps(&self, index: usize) -> Option<(Truth, Option<Truth>)> {
+        let fault = &self.faults[index];
+        let wait = |low: f64, high: f64| Truth {
+            low,
+            high,
+            width_max: 2.0 * (1000.0 / self.rate + 10.0 + fault.stall.map_or(0.0, |(_, length)| length)),
+            resolution: EXACT,
+        };
+        let same_for_all = |wait: Truth| Some((wait, Some(wait)));
+        match fault.effect {
+            _ if fault.scope != Scope::All || self.poisson => None,
+            _ if fault.on_delivery => same_for_all(wait(SERVICE, SERVICE)),
+            Effect::Delay(delay) => same_for_all(wait(delay, delay)),
+            Effect::Hold => {
+                let held = fault.windows[0].1 - fault.windows[0].0;
+                // The first operation arrives up to one interval after the start.
+                let [low, high] = [held - 1000.0 / self.rate, held + 1.0].map(|it| it.min(self.timeout));
+                Some((wait(low, high), None))
+            }
+            _ => same_for_all(wait(SERVICE, SERVICE)),
         }
     }
 }

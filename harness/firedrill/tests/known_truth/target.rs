@@ -18,11 +18,11 @@ use firedrill::{
         BoxError, FaultContext, FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault,
         SpecError, Toggle, register_fault,
     },
-    history::{Class, ProcessEvent, ReadItem, RegisterCall, RegisterReply},
+    history::{Class, NodeStatus, ProcessEvent, ReadItem, RegisterCall, RegisterReply},
     register_system,
     scenario::{Findings, SystemEntry, SystemInfo, SystemSettings, Systems},
     system::{System, SystemError, WorkloadContext},
-    target::Topology,
+    target::{Topology, TopologyNode},
     workload::{
         Balancer, LoadSpec, ReadMode, Route, Workload,
         client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put, RegisterRequest},
@@ -37,7 +37,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::broadcast;
 
-use crate::script::{Effect, Kind, Log, SERVICE, Scope, Script, Served};
+use crate::{
+    election::{self, GROUP, REPLICAS},
+    script::{Effect, Kind, Log, SERVICE, Scope, Script, Served},
+};
 
 /// When a broker's consumer is ready, in milliseconds since the start of the run.
 const SUBSCRIBED: f64 = 250.0;
@@ -88,6 +91,30 @@ impl Target {
 
     pub(crate) fn log(&self) -> Log {
         lock(&self.state).log.clone()
+    }
+
+    fn topology(&self) -> Topology {
+        let mut topology = Topology::default();
+        if self.script.has_replicas() {
+            let names = REPLICAS.map(str::to_owned);
+            let zone = String::new;
+            topology.nodes = names.clone().map(|name| TopologyNode { name, zone: zone() }).into();
+            topology.groups.insert(GROUP.to_owned(), names.into());
+        }
+        topology
+    }
+
+    /// Starts the script's fault with this index, and its stall of the harness.
+    fn inject(self: &Arc<Self>, index: usize) {
+        let (target, now) = (Arc::clone(self), self.now());
+        lock(&self.state).log.injected.push(now);
+        if let Some((after, length)) = self.script.faults[index].stall {
+            tokio::spawn(async move {
+                target.sleep_until(now + after).await;
+                let length = Duration::from_secs_f64(length / 1e3);
+                target.clock.wait().simulate_stall(length).await;
+            });
+        }
     }
 
     fn now(&self) -> f64 {
@@ -153,7 +180,7 @@ impl Target {
             arrived: self.now(),
             key: put.and_then(|put| put.log.strip_prefix("l:0-")?.parse().ok()),
             node: name.parse().expect("a node's name is its number"),
-            is_acknowledged: false,
+            acknowledged: None,
             is_lost: false,
             delivered: None,
         };
@@ -173,7 +200,7 @@ impl Target {
             }
             Err(_) => return AttemptResult::failed(CallFailure::refused("refused")),
         }
-        served.is_acknowledged = true;
+        served.acknowledged = Some(self.now());
         match put {
             // A broker rightly drops what is published before its consumer has subscribed.
             Some(_) if self.script.kind == Kind::Broker && served.arrived < SUBSCRIBED => {}
@@ -308,7 +335,8 @@ register_system!(
         build: |spec, _, _| {
             let settings: Settings = spec.kind.settings().expect("the plan has them");
             let target = Arc::clone(&lock(&TARGETS)[&settings.target]);
-            Ok(Box::new(Scripted(target, Topology::default())))
+            let topology = target.topology();
+            Ok(Box::new(Scripted(target, topology)))
         },
         describe: |_| String::new(),
         node_main: None,
@@ -329,6 +357,21 @@ impl System for Scripted {
 
     fn topology(&self) -> &Topology {
         &self.1
+    }
+
+    /// The replicas are no processes, so the controller has none to start.
+    fn current_topology(&self) -> Topology {
+        Topology::default()
+    }
+
+    async fn observe(&self, node: &str) -> Option<NodeStatus> {
+        let (target, replica) = (&self.0, REPLICAS.iter().position(|it| *it == node)?);
+        // The first poll can come before the workload has set the clock.
+        target.clock.get()?;
+        target.sleep_until(target.now() + SERVICE / 2.0).await;
+        let status = election::status(&target.script, &lock(&target.state).log, replica, target.now());
+        target.sleep_until(target.now() + SERVICE).await;
+        status
     }
 
     async fn layout(&mut self, _: &dyn Backend, _: &Path) -> Result<(), SystemError> {
@@ -383,7 +426,10 @@ impl FaultKind for Misbehave {
 impl Toggle for Misbehave {
     async fn set(&self, context: &FaultContext, active: bool) -> Result<String, BoxError> {
         let Scripted(target, _) = context.system().downcast_ref().ok_or("not a scripted system")?;
-        lock(&target.state).log.injected.extend(active.then(|| target.now()));
+        match active {
+            true => target.inject(self.0),
+            false => lock(&target.state).log.healed.push(target.now()),
+        }
         Ok(String::new())
     }
 

@@ -114,6 +114,28 @@ fn healthy_time_between_close_faults_is_not_downtime() {
 }
 
 #[test]
+fn flap_has_one_row_for_all_its_bursts() {
+    let bursts = [(5000, 5300), (5500, 5800), (6000, 6300)];
+    let mut events = run(&bursts, &bursts);
+    for event in &mut events {
+        if let Event::Fault(fault) = event {
+            fault.id = format!("1-flap.{}", fault.id.trim_end_matches("-kill"));
+        }
+    }
+    let rows = analyse(events);
+    for (metric, truth) in [
+        ("send.downtime", 900.0),
+        ("send.time_to_recover", 1300.0),
+        ("send.time_to_recover_after_heal", 0.0),
+        ("send.time_to_first_success", 300.0),
+        ("send.worst_gap", 300.0),
+        ("send.relapses", 2.0),
+    ] {
+        expect(&rows, "1-flap", metric, truth);
+    }
+}
+
+#[test]
 fn harmless_fault_measures_zero_despite_later_fault() {
     // The second fault comes after the first, then during it. Its first error precedes its confirmation.
     for first in [(5000, 6000), (5000, 13_000)] {
