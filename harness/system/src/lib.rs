@@ -16,7 +16,6 @@ mod error;
 mod executable;
 mod health;
 mod operator;
-pub mod scripted;
 mod spec;
 
 use std::{any::Any, path::Path, sync::Arc};
@@ -44,8 +43,8 @@ pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 pub use operator::{Hook, HookCall, Operator};
 pub use spec::{
-    CommandSpec, DiskKind, DriverNetwork, DriverSpec, Isolation, Lifecycle, RegisteredSpec, ScriptedEffect,
-    ScriptedOutage, ScriptedReaction, ScriptedSpec, SystemKind, SystemSpec, TlsSpec,
+    CommandSpec, DiskKind, DriverNetwork, DriverSpec, Isolation, Lifecycle, RegisteredSpec, SystemKind, SystemSpec,
+    TlsSpec,
 };
 
 use firedrill_backend::{Backend, Capability, NodeSpec};

@@ -59,8 +59,6 @@ impl Lifecycle {
 pub enum SystemKind {
     /// An external system.
     Command(CommandSpec),
-    /// An in-memory target with scripted outages, used to calibrate measurements.
-    Scripted(ScriptedSpec),
     /// A kind that another crate registers.
     #[serde(untagged)]
     Registered(RegisteredSpec),
@@ -72,12 +70,12 @@ impl SystemKind {
     pub fn settings<T: DeserializeOwned>(&self) -> Option<T> {
         match self {
             Self::Registered(spec) => T::deserialize(&spec.settings).ok(),
-            Self::Command(_) | Self::Scripted(_) => None,
+            Self::Command(_) => None,
         }
     }
 }
 
-/// A system of a kind that another crate registers. It serializes as `{ kind: settings }`, like the built-in kinds.
+/// A system of a kind that another crate registers. It serializes as `{ kind: settings }`, like the built-in kind.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "BTreeMap<String, Value>", into = "BTreeMap<String, Value>")]
 pub struct RegisteredSpec {
@@ -92,9 +90,7 @@ impl TryFrom<BTreeMap<String, Value>> for RegisteredSpec {
 
     fn try_from(mut map: BTreeMap<String, Value>) -> Result<Self, Self::Error> {
         match map.pop_first() {
-            Some((kind, settings)) if map.is_empty() && !["command", "scripted"].contains(&kind.as_str()) => {
-                Ok(Self { kind, settings })
-            }
+            Some((kind, settings)) if map.is_empty() && kind != "command" => Ok(Self { kind, settings }),
             _ => Err("expected one registered kind of system"),
         }
     }
@@ -242,73 +238,4 @@ pub enum DiskKind {
     Volatile,
     /// fsync succeeds but does nothing, so a power loss discards all writes.
     IgnoreFsync,
-}
-
-/// A scripted target.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ScriptedSpec {
-    /// Response time while healthy, in microseconds.
-    pub service_us: u64,
-    /// Its outages, ordered by start. Times count from the first operation sent.
-    pub outages: Vec<ScriptedOutage>,
-}
-
-/// One outage of a scripted target.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ScriptedOutage {
-    /// Its start, in milliseconds.
-    pub at_ms: u64,
-    /// Its duration.
-    pub for_ms: u64,
-    /// The failure mode.
-    pub effect: ScriptedEffect,
-    /// The effect on the target's roles, sessions and deliveries. `None` leaves them unaffected.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reaction: Option<ScriptedReaction>,
-}
-
-/// The effect of an outage on a scripted target's roles, sessions and deliveries. When the outage starts, the leader
-/// stops responding and applying, all sessions are lost, and deliveries stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ScriptedReaction {
-    /// Time from the start of the outage until the other nodes enter a new term.
-    pub detected_ms: u64,
-    /// Time from the start until the next node becomes leader.
-    pub led_ms: u64,
-    /// Time from the end until all sessions but one have reconnected. The last one reconnects much later.
-    pub sessions_back_ms: u64,
-    /// Time from the end until all accepted items are delivered, all at once.
-    pub shown_ms: u64,
-    /// Time from the end until the former leader has caught up.
-    pub caught_up_ms: u64,
-}
-
-/// The failure mode of a scripted outage.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum ScriptedEffect {
-    /// Every attempt is refused immediately.
-    Dead {},
-    /// No attempt gets a response.
-    Silent {},
-    /// A fraction of attempts is refused.
-    Errors {
-        /// The fraction, from 0 to 1.
-        share: f64,
-    },
-    /// Responses are slower by a factor.
-    Slow {
-        /// The factor.
-        factor: f64,
-    },
-    /// Alternates between down and healthy, starting with down.
-    Flapping {
-        /// Length of each down period.
-        on_ms: u64,
-        /// Length of each healthy period.
-        off_ms: u64,
-    },
 }

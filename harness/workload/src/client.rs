@@ -165,11 +165,6 @@ pub trait OpClient: Send + Sync + 'static {
         String::new()
     }
 
-    /// Returns the accounts that receive every item; normally none.
-    fn recipients(&self) -> Vec<u64> {
-        Vec::new()
-    }
-
     /// Returns the balancer, if the client spreads load over nodes. The workload then checks the health of nodes that
     /// are out of service by calling [`OpClient::request`].
     fn balancer(&self) -> Option<&Balancer> {

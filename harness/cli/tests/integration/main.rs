@@ -3,7 +3,6 @@
 
 mod batch;
 mod benches;
-mod calibration;
 #[path = "../common/mod.rs"]
 mod common;
 mod fail_fast;

@@ -95,10 +95,9 @@ fn each_request_key_is_rejected_by_the_clients_that_lack_it() {
             "stream" => ("true", &["http"]),
             _ => ("PUT", &["http"]),
         };
-        for client in ["tcp", "http", "grpc_health", "driver", "scripted"] {
+        for client in ["tcp", "http", "grpc_health", "driver"] {
             let system = match client {
                 "driver" => command("driver: [driver]"),
-                "scripted" => "system: { kind: scripted, outages: [] }".to_owned(),
                 _ => command(&format!("client: {client}")),
             };
             let load = format!("load: [{{ request: {{ {key}: {value} }}, rate: 1/s }}]");
@@ -175,14 +174,6 @@ fn settings_without_an_effect_are_rejected() {
         check(&format!("{HEADER}{}\n", command("client: http")), &load, expected);
     }
     let start = format!("{HEADER}load: [{{ request: {{}}, rate: 1/s }}]\n");
-    for (key, expected) in [
-        ("stop_timeout: 1s", "no processes"),
-        ("zones: [a]", "`zones` has no effect"),
-        ("nodes: 3", "`nodes` has no effect"),
-    ] {
-        let system = format!("system: {{ kind: scripted, outages: [], {key} }}");
-        check(&start, &system, expected);
-    }
     let guarantee = command("driver: [driver], guarantee: [at_least_once]");
     check(&start, &guarantee, "no effect without a `put` or `send` load");
     check(
@@ -204,18 +195,24 @@ fn settings_without_an_effect_are_rejected() {
     }
 }
 
+#[track_caller]
+fn assert_backend_rejects(backend: &str, key: &str, settings: &str) {
+    let system = command(&format!("client: tcp, {settings}"));
+    let text = format!("{HEADER}{system}\nload: [{{ request: {{}}, rate: 1/s }}]");
+    let plan = firedrill::plan::plan(&scenario::read("x.yaml", &text).unwrap(), None, backend).unwrap();
+    let missing = firedrill::plan::missing(&plan).unwrap();
+    assert!(missing.contains(&format!("sets `{key}`")), "{missing}");
+}
+
 #[test]
-fn settings_that_the_backend_would_ignore_are_rejected() {
-    for (backend, key, settings) in [
-        ("docker", "isolation", "isolation: proxy"),
-        ("docker", "egress", "egress: ['localhost:5432']"),
-        ("process", "peers", "peers: '{name}'"),
-        ("process", "volumes", "image: redis, volumes: { /data: '{dir}/data' }"),
-    ] {
-        let system = command(&format!("client: tcp, {settings}"));
-        let text = format!("{HEADER}{system}\nload: [{{ request: {{}}, rate: 1/s }}]");
-        let plan = firedrill::plan::plan(&scenario::read("x.yaml", &text).unwrap(), None, backend).unwrap();
-        let missing = firedrill::plan::missing(&plan).unwrap();
-        assert!(missing.contains(&format!("sets `{key}`")), "{missing}");
-    }
+fn settings_that_processes_would_ignore_are_rejected() {
+    assert_backend_rejects("process", "peers", "peers: '{name}'");
+    assert_backend_rejects("process", "volumes", "image: redis, volumes: { /data: '{dir}/data' }");
+}
+
+#[cfg(feature = "docker")]
+#[test]
+fn settings_that_containers_would_ignore_are_rejected() {
+    assert_backend_rejects("docker", "isolation", "isolation: proxy");
+    assert_backend_rejects("docker", "egress", "egress: ['localhost:5432']");
 }

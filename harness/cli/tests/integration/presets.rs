@@ -94,7 +94,7 @@ const OUTAGE: &str = "\
 version: 2
 name: outage
 description: X.
-system: { kind: scripted, outages: [] }
+system: { kind: command, nodes: 1, command: [store], ready: { tcp: client }, client: redis }
 load: [{ put: { keys: 1 }, rate: 1/s }]
 portable:
   description: Y.
@@ -217,19 +217,20 @@ load: [{ send: { users: 4 }, rate: 20/s }]";
 fn preset_file_is_relative_to_the_file_that_names_it() {
     let bench = Bench::new();
     let write = |name: &str, text: &str| bench.write(name, text).display().to_string();
-    let base = "system: { kind: scripted, outages: [] }\nload: [{ put: { keys: 3 }, rate: 7/s }]";
+    let base = "system: { kind: command, nodes: 1, command: [store], ready: { tcp: client }, client: redis }\n\
+                load: [{ put: { keys: 3 }, rate: 7/s }]";
     let base_file = write("shared/base.yaml", base);
-    let ours = write("shared/ours.yaml", "system: { preset: base.yaml, service_time: 4ms }");
+    let ours = write("shared/ours.yaml", "system: { preset: base.yaml, start_timeout: 4s }");
     let header = "version: 2\nname: x\ndescription: X.\n";
-    let outages = "outages: [{ at: 5s, for: 2s, effect: dead }]";
+    let zones = "zones: [a]";
     let file = write(
         "x.yaml",
-        &format!("{header}system: {{ preset: shared/ours.yaml, {outages} }}"),
+        &format!("{header}system: {{ preset: shared/ours.yaml, {zones} }}"),
     );
     let loaded = scenario::load(file.as_ref()).unwrap();
     let inline = format!(
         "{header}{}",
-        base.replace("outages: []", &format!("service_time: 4ms, {outages}"))
+        base.replace("nodes: 1", &format!("nodes: 1, start_timeout: 4s, {zones}"))
     );
     assert_eq!(loaded.scenario, scenario::read("x.yaml", &inline).unwrap().scenario);
     let elsewhere = scenario::read("/nowhere/x.yaml", &loaded.standalone_text()).unwrap();

@@ -37,7 +37,6 @@ fn record_system(system: &SystemSpec) -> serde_json::Result<RecordedSystem> {
             let guarantee = command.driver.as_ref().map(|driver| driver.guarantee);
             ("command", command.ready.starts_with("http:"), guarantee)
         }
-        SystemKind::Scripted(_) => ("scripted", false, None),
         SystemKind::Registered(registered) => {
             let driver = registered.settings.get("driver");
             let guarantee = driver.map(|driver| Guarantee::deserialize(&driver["guarantee"]));

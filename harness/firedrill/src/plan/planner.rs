@@ -137,10 +137,7 @@ fn plan_step(
 ) -> Result<StepPlan, PlanError> {
     let (name, system) = system_of(scenario, step.system.as_deref())?;
     let mut available = capabilities.get(name).cloned().unwrap_or_default();
-    // A scripted system has no processes or links, so backend capabilities do not apply.
-    if system.kind != Kind::Scripted {
-        available.extend(backend.capabilities);
-    }
+    available.extend(backend.capabilities);
     let sends = |it: &LoadEntry| it.send.is_some() && it.system.as_deref().is_none_or(|wanted| wanted == name);
     let lacks_sessions = system.has_driver() && !scenario.load.iter().any(sends);
     if lacks_sessions && step.fault.needs().contains(&firedrill_system::capability::SESSIONS) {
@@ -230,8 +227,7 @@ pub(crate) fn check_manual_fault(fault: &FaultSpec, backend: &str, system: &dyn 
 fn backend_with(missing: &[Capability], system: &SystemEntry) -> Option<&'static backend::BackendInfo> {
     let own = system.command().cloned().unwrap_or_default();
     backend::ALL.iter().find(|backend| {
-        system.kind != Kind::Scripted
-            && !backend.is_virtual()
+        !backend.is_virtual()
             && backend.existing == (own.attach.is_some() || system.project.is_some())
             && (own.pods.is_none() || backend.capabilities.contains(&Capability::PODS))
             && (backend.disks || own.disk.is_none())

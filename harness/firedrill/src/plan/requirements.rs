@@ -170,7 +170,6 @@ fn unsupported_operation(plan: &Plan, spec: &SystemSpec, images: bool) -> Option
 pub fn proxy_fallback(plan: &Plan, system: &SystemSpec) -> Option<String> {
     let (why, covered) = match &system.kind {
         _ if plan.backend != "process" => return None,
-        SystemKind::Scripted(_) => return None,
         SystemKind::Command(command) => (system::why_not_isolated(command)?, " to `{address:...}`"),
         SystemKind::Registered(_) => (backend::process::namespaces_unavailable()?, ""),
     };

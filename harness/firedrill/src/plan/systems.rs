@@ -6,18 +6,14 @@ use std::{
 };
 
 use firedrill_system::{
-    Command, CommandSpec, DriverSpec, Lifecycle, RegisteredSpec, ScriptedEffect, ScriptedOutage, ScriptedSpec, System,
-    SystemError, SystemKind, SystemSpec, TlsSpec, scripted::Scripted,
+    Command, CommandSpec, DriverSpec, Lifecycle, RegisteredSpec, System, SystemError, SystemKind, SystemSpec, TlsSpec,
 };
 
 use super::error::PlanError;
 use crate::scenario::{
-    ClientKind, CommandEntry, EffectEntry, GuaranteeEntry, Ready, Scenario, ScriptedEntry, SystemEntry, SystemInfo,
-    SystemKind as Kind, SystemSettings,
+    ClientKind, CommandEntry, GuaranteeEntry, Ready, Scenario, SystemEntry, SystemInfo, SystemKind as Kind,
+    SystemSettings,
 };
-
-/// Default response time of a healthy scripted system.
-const SERVICE_US: u64 = 1000;
 
 /// Builds the system that `spec` describes, without allocating or starting anything. `seed` is the run's seed.
 /// `program` overrides the executable of nodes that run in the harness's own executable.
@@ -29,7 +25,6 @@ pub fn build_system(spec: &SystemSpec, seed: u64, program: Option<PathBuf>) -> R
         SystemKind::Command(command) => Ok(Box::new(
             Command::new(&spec.name, command)?.with_lifecycle(spec.lifecycle),
         )),
-        SystemKind::Scripted(scripted) => Ok(Box::new(Scripted::new(&spec.name, scripted)?)),
         SystemKind::Registered(registered) => {
             let info = registered_info(registered).ok_or_else(|| {
                 SystemError::Invalid(format!(
@@ -62,8 +57,6 @@ fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str
     let invalid = |reason: &dyn std::fmt::Display| PlanError::Invalid(format!("system `{name}`: {reason}"));
     let kind = if let Some(own) = system.command() {
         SystemKind::Command(command(system, own, path))
-    } else if let Some(own) = system.scripted() {
-        SystemKind::Scripted(scripted(own))
     } else {
         let settings = system
             .registered_settings()
@@ -133,33 +126,5 @@ fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec 
         isolation: own.isolation,
         egress: own.egress.clone().unwrap_or_default(),
         admin: system.admin_spec(),
-    }
-}
-
-fn scripted(own: &ScriptedEntry) -> ScriptedSpec {
-    let outages = own
-        .outages
-        .iter()
-        .map(|outage| ScriptedOutage {
-            at_ms: outage.at.as_millis(),
-            for_ms: outage.lasts.as_millis(),
-            effect: match &outage.effect {
-                EffectEntry::Dead => ScriptedEffect::Dead {},
-                EffectEntry::Silent => ScriptedEffect::Silent {},
-                EffectEntry::Errors(share) => ScriptedEffect::Errors { share: *share },
-                EffectEntry::Slow(factor) => ScriptedEffect::Slow { factor: *factor },
-                EffectEntry::Flapping { on, off } => ScriptedEffect::Flapping {
-                    on_ms: on.as_millis(),
-                    off_ms: off.as_millis(),
-                },
-            },
-            reaction: None,
-        })
-        .collect();
-    ScriptedSpec {
-        service_us: own
-            .service_time
-            .map_or(SERVICE_US, |time| time.as_millis().saturating_mul(1000)),
-        outages,
     }
 }

@@ -110,7 +110,6 @@ fn kind_text(system: &SystemSpec) -> String {
             }
             format!("command, {nodes} nodes{disk}, `{}`", spec.command.join(" "))
         }
-        SystemKind::Scripted(spec) => format!("scripted, {} outage(s)", spec.outages.len()),
     }
 }
 

@@ -29,7 +29,6 @@ mod reader;
 mod register;
 mod rules;
 mod schema;
-mod scripted;
 mod step;
 mod system;
 mod units;
@@ -57,7 +56,6 @@ pub(crate) use reader::read_with;
 pub use reader::{fuzz_load, load, read};
 pub use rules::{Context, Driver};
 pub use schema::{schema, schema_text};
-pub use scripted::{EffectEntry, OutageEntry, ScriptedEntry};
 pub use step::{Step, When};
 pub use system::{
     BuildSystem, NodeMain, RegisteredSystem, SystemEntry, SystemInfo, SystemKind, SystemSettings, Systems,

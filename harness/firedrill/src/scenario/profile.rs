@@ -66,7 +66,7 @@ mod tests {
 version: 2
 name: x
 description: It breaks.
-system: { kind: scripted, outages: [] }
+system: { kind: command, nodes: 1, command: [store], ready: { tcp: client }, client: redis }
 load: [{ put: { keys: 2, size: 256B }, rate: 1/s }]
 profiles:
   full: { description: As many as there were., set: { \"load[0].rate\": 500/s, \"load[0].put.keys\": 900 } }

@@ -1,6 +1,6 @@
 //! The `system` section: the keys that all systems have, and the registry of kinds that define the others.
 //!
-//! `command` and `scripted` are built in. Other crates add kinds with [`register_system!`](crate::register_system).
+//! `command` is built in. Other crates add kinds with [`register_system!`](crate::register_system).
 
 use std::{
     any::Any,
@@ -29,7 +29,6 @@ use super::{
     findings::Findings,
     names::{UnknownName, names_schema},
     nodes::{NODES_MAX, Nodes},
-    scripted::ScriptedEntry,
     units::Name,
 };
 
@@ -42,7 +41,7 @@ pub type Systems<'a> = [(&'a str, &'a SystemEntry)];
 pub struct SystemEntry {
     /// The kind of system. Required unless `preset` is set.
     pub kind: SystemKind,
-    /// Number of nodes (named n1, n2, ...), or their names. Required unless `services` is set, or the kind is scripted.
+    /// Number of nodes (named n1, n2, ...), or their names. Required unless `services` is set.
     #[serde(default, skip_serializing_if = "Nodes::is_unspecified")]
     pub nodes: Nodes,
     /// Zone names. Nodes are assigned to them round-robin.
@@ -94,16 +93,7 @@ impl SystemEntry {
     pub fn command(&self) -> Option<&CommandEntry> {
         match self.kind_settings()? {
             KindSettings::Command(command) => Some(command),
-            _ => None,
-        }
-    }
-
-    /// Returns the settings of a scripted system.
-    #[must_use]
-    pub fn scripted(&self) -> Option<&ScriptedEntry> {
-        match self.kind_settings()? {
-            KindSettings::Scripted(scripted) => Some(scripted),
-            _ => None,
+            KindSettings::Registered(_) => None,
         }
     }
 
@@ -112,7 +102,7 @@ impl SystemEntry {
     pub fn registered_settings(&self) -> Option<&dyn SystemSettings> {
         match self.kind_settings()? {
             KindSettings::Registered(settings) => Some(settings.as_ref()),
-            _ => None,
+            KindSettings::Command(_) => None,
         }
     }
 
@@ -159,7 +149,7 @@ impl SystemEntry {
                 }),
                 ..self.topology_of([self.all_nodes().names(), self.spare_names()].concat())
             },
-            // A scripted system has no nodes. With a placeholder, the planner can say which capability a fault lacks.
+            // The settings of a registered kind are invalid, which validation reports.
             None => self.topology_of(Nodes::Count(1).names()),
         }
     }
@@ -329,8 +319,6 @@ pub struct SystemKind(&'static str);
 impl SystemKind {
     /// An external system: any command, started once per node.
     pub const Command: Self = Self("command");
-    /// A simulated system with scripted outages and no processes, used to calibrate measurements.
-    pub const Scripted: Self = Self("scripted");
 }
 
 impl SystemKind {
@@ -340,12 +328,7 @@ impl SystemKind {
         static ALL: LazyLock<Vec<SystemKind>> = LazyLock::new(|| {
             let registered = inventory::iter::<RegisteredSystem>.into_iter();
             let registered = registered.map(|system| SystemKind(system.info.name));
-            merge(
-                "kind of system",
-                [SystemKind::Command, SystemKind::Scripted],
-                registered,
-                |kind| kind.0,
-            )
+            merge("kind of system", [SystemKind::Command], registered, |kind| kind.0)
         });
         &ALL
     }
@@ -361,8 +344,7 @@ impl SystemKind {
     pub fn description(self) -> &'static str {
         match self.info() {
             Some(info) => info.description,
-            None if self == Self::Command => "an external system: any command, started once per node",
-            None => "a simulated system with scripted outages, used to calibrate measurements",
+            None => "an external system: any command, started once per node",
         }
     }
 
@@ -383,8 +365,7 @@ impl SystemKind {
     fn properties(self, generator: &mut SchemaGenerator) -> Map<String, Value> {
         let schema = match self.registered() {
             Some(system) => (system.schema)(generator),
-            None if self == Self::Command => CommandEntry::json_schema(generator),
-            None => ScriptedEntry::json_schema(generator),
+            None => CommandEntry::json_schema(generator),
         };
         let properties = schema.get("properties").and_then(Value::as_object);
         properties.cloned().unwrap_or_default()
@@ -426,7 +407,6 @@ impl JsonSchema for SystemKind {
 #[derive(Clone, Debug)]
 enum KindSettings {
     Command(Box<CommandEntry>),
-    Scripted(ScriptedEntry),
     Registered(Arc<dyn SystemSettings>),
 }
 
@@ -516,7 +496,6 @@ fn parse(kind: SystemKind, keys: Map<String, Value>) -> Result<KindSettings, Set
     let keys = keys.into();
     Ok(match kind.registered() {
         Some(system) => KindSettings::Registered((system.parse)(&keys)?),
-        None if kind == SystemKind::Command => KindSettings::Command(parse_settings(&keys)?),
-        None => KindSettings::Scripted(parse_settings(&keys)?),
+        None => KindSettings::Command(parse_settings(&keys)?),
     })
 }

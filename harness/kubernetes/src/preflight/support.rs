@@ -56,8 +56,8 @@ fn unsupported_system(spec: &SystemSpec, system: &dyn System) -> Option<String> 
             "uses {what}, which the backend `kubernetes` lacks; use another backend"
         ))
     };
-    if spec.project.is_some() || matches!(spec.kind, SystemKind::Scripted(_)) {
-        return elsewhere("`project` or kind scripted");
+    if spec.project.is_some() {
+        return elsewhere("`project`");
     }
     if !system.startup().auxiliary_processes().is_empty() || !system.topology().gateways.is_empty() {
         return elsewhere("gateways");

@@ -279,7 +279,7 @@ impl Sender {
             author: 0,
             recipients: match shared.deliveries {
                 Some(_) => vec![CONSUMER],
-                None => shared.client.recipients(),
+                None => Vec::new(),
             },
             client_id: turn + 1,
             hash: payload::hash(&body),

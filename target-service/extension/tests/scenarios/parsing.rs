@@ -386,7 +386,7 @@ fn steps_can_target_spares() {
 fn multiple_systems_must_be_named() {
     let text = GOOD
         .replace("system: {", "systems: { w: {")
-        .replace("shards: 4 }", "shards: 4 }, t: { kind: scripted, outages: [] } }");
+        .replace("shards: 4 }", "shards: 4 }, t: { kind: messaging, nodes: 1 } }");
     let error = read("s.yaml", &text).unwrap_err();
     assert!(error.to_string().contains("name one: t, w"), "{error}");
     let text = text

@@ -134,6 +134,7 @@ fn errors_name_the_missing_backend_or_capability() {
     assert!(plan(&read(&on_disks), None, "process").is_ok());
 }
 
+#[cfg(feature = "docker")]
 #[test]
 fn capability_error_suggests_a_backend() {
     let limited = SCENARIO.replace(
@@ -157,25 +158,6 @@ fn capability_error_suggests_a_backend() {
     );
     let error = plan(&read(&on_disks), None, "process").unwrap_err();
     assert!(error.to_string().ends_with("see `firedrill list backends`"), "{error}");
-}
-
-#[test]
-fn scripted_system_rejects_faults() {
-    let scripted = SCENARIO
-        .replace(
-            "kind: messaging, nodes: 3, zones: [a, b], shards: 2, login_limit: 90/s, election_timeout: 200ms",
-            "kind: scripted, outages: [{ at: 5s, for: 2s, effect: dead }, { at: 9s, for: 1s, effect: { errors: 0.3 } }, { at: 12s, for: 3s, effect: { flapping: { on: 1s, off: 500ms } } }]",
-        )
-        .replace("send: { users: 50, devices: 2, size: 1KiB }", "put: { keys: 50 }")
-        .split("\nsteps:")
-        .next()
-        .unwrap()
-        .to_owned();
-    let planned = plan(&read(&scripted), None, "process").unwrap();
-    assert!(table(&planned).contains("scripted, 3 outage(s)"));
-    let faulty = format!("{scripted}\nsteps:\n  - at: 1s\n    kill: {{ node: n1 }}\n");
-    let error = plan(&read(&faulty), None, "process").unwrap_err();
-    assert!(error.to_string().contains("needs processes"), "{error}");
 }
 
 #[test]

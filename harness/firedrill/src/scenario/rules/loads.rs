@@ -187,7 +187,6 @@ fn supported_operations(system: &SystemEntry) -> Vec<&'static str> {
     let classes: &[Class] = match system.kind.info() {
         Some(info) => info.loads,
         None if system.has_driver() => &[Class::Send, Class::Put, Class::Request, Class::Register],
-        None if system.kind == SystemKind::Scripted => &[Class::Put, Class::Request],
         None if system.client().is_some_and(ClientKind::stores_items) => &[Class::Put, Class::Register],
         None => &[Class::Request],
     };

@@ -10,7 +10,7 @@ use firedrill_fault::{FaultGroup, interrupt_id};
 use firedrill_recovery::RUN;
 
 use super::loads::classes;
-use crate::scenario::{ClientKind, Scenario, Step, SystemEntry, SystemKind};
+use crate::scenario::{ClientKind, Scenario, Step, SystemEntry};
 
 type Systems<'a> = Vec<(&'a str, &'a SystemEntry)>;
 
@@ -138,8 +138,8 @@ pub(super) fn reports(system: &SystemEntry, metric: &str) -> bool {
     match (system.registered_settings(), metric) {
         (Some(settings), _) => settings.reports(metric),
         (None, "all_clear") => false,
-        (None, "sessions_back") => system.kind == SystemKind::Scripted || system.has_driver(),
+        (None, "sessions_back") => system.has_driver(),
         (None, _) if system.has_driver() => true,
-        (None, _) => system.kind == SystemKind::Scripted || system.client().is_some_and(ClientKind::reports_leader),
+        (None, _) => system.client().is_some_and(ClientKind::reports_leader),
     }
 }

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::command::command;
-use crate::scenario::{
-    EffectEntry, Findings, NODES_MAX, Name, Nodes, Scenario, ScriptedEntry, SystemEntry, SystemKind, SystemSettings,
-};
+use crate::scenario::{Findings, NODES_MAX, Name, Nodes, Scenario, SystemEntry, SystemKind, SystemSettings};
 
 /// Maximum systems per scenario.
 const SYSTEMS_MAX: usize = 4;
@@ -48,9 +46,6 @@ pub(super) fn systems(scenario: &Scenario, own_client: bool, findings: &mut Find
 
 fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut Findings<'_>) {
     let kind = system.kind.name();
-    if let Some(own) = system.scripted() {
-        return scripted(system, own, path, findings);
-    }
     for (name, timeout) in [
         ("start_timeout", system.start_timeout),
         ("stop_timeout", system.stop_timeout),
@@ -93,39 +88,6 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
     }
     spares_and_release(system, path, findings);
     project(system, path, findings);
-}
-
-fn scripted(system: &SystemEntry, own: &ScriptedEntry, path: &str, findings: &mut Findings<'_>) {
-    for (key, is_set) in [
-        ("nodes", !system.nodes.is_unspecified()),
-        ("zones", system.zones.is_some()),
-        ("spares", system.spares.is_some()),
-        ("release", system.release.is_some()),
-        ("project", system.project.is_some()),
-        ("start_timeout", system.start_timeout.is_some()),
-        ("stop_timeout", system.stop_timeout.is_some()),
-    ] {
-        findings.check(!is_set, &format!("{path}.{key}"), || {
-            format!("`{key}` has no effect, because a scripted system has no processes; remove it")
-        });
-    }
-    for (i, outage) in own.outages.iter().enumerate() {
-        let path = format!("{path}.outages[{i}].effect");
-        match &outage.effect {
-            EffectEntry::Errors(share) => findings.check((0.0..=1.0).contains(share), &path, || {
-                format!("`{share}` is not a valid fraction; use 0 to 1")
-            }),
-            EffectEntry::Slow(factor) => findings.check((1.0..=1e6).contains(factor), &path, || {
-                format!("`{factor}` is not a valid factor; use 1 or more")
-            }),
-            EffectEntry::Flapping { on, off } => {
-                findings.check(!on.get().is_zero() && !off.get().is_zero(), &path, || {
-                    "`on` and `off` must both be longer than 0s; use `dead` for a continuous outage".to_owned()
-                })
-            }
-            EffectEntry::Dead | EffectEntry::Silent => {}
-        }
-    }
 }
 
 fn spares_and_release(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {

@@ -1,7 +1,9 @@
 //! Tests user spillover between two services.
 
-use firedrill_system::{
-    ScriptedEffect, ScriptedOutage, ScriptedSpec, System as _, WorkloadContext, scripted::Scripted,
+use firedrill_workload::{
+    Route,
+    client::{AttemptResult, CallFailure, OpClient},
+    items::{ItemConfig, ItemWorkload},
 };
 
 use super::{accounts::sign_up_load, *};
@@ -107,19 +109,28 @@ async fn unserved_users_spill_over_once_and_some_return() {
     assert_passes(&recorder, &["account"]);
 }
 
+/// A server that refuses every request for a time.
+struct RefusesDuring(std::ops::Range<Nanos>, RunClock);
+
+#[async_trait]
+impl OpClient for RefusesDuring {
+    async fn request(&self, _: &Route) -> AttemptResult<()> {
+        match self.0.contains(&self.1.now()) {
+            true => AttemptResult::failed(CallFailure::refused("down")),
+            false => AttemptResult::ok((), None),
+        }
+    }
+
+    async fn fence(&self, _: Duration) -> AttemptResult<()> {
+        AttemptResult::ok((), None)
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn unserved_users_of_another_kind_of_system_leave_after_timeout_and_stop_sending() {
     let clock = RunClock::start_virtual();
     let recorder = Recorder::in_memory(Header::default());
-    let target = ScriptedSpec {
-        service_us: 2000,
-        outages: vec![ScriptedOutage {
-            at_ms: 2000,
-            for_ms: 5000,
-            effect: ScriptedEffect::Dead {},
-            reaction: None,
-        }],
-    };
+    let (from, to) = (Nanos::from_millis(2000), Nanos::from_millis(7000));
     // Each of 50 users sends one request per second.
     let requests = LoadSpec {
         system: "w".to_owned(),
@@ -148,20 +159,19 @@ async fn unserved_users_of_another_kind_of_system_leave_after_timeout_and_stop_s
         .from("w")
         .expect("it has a spillover route");
     spillover.start_accepting(Box::new(move |arrival| sink.lock().unwrap().push(arrival.left_at)));
-    let system = Scripted::new("w", &target).unwrap();
-    let context = WorkloadContext {
+    let mut workload = ItemWorkload::new(ItemConfig {
+        system: "w".to_owned(),
+        number: 0,
+        loads: vec![requests],
+        client: Arc::new(RefusesDuring(from..to, clock)),
+        labels: Default::default(),
         recorder: recorder.clone(),
         clock,
         streams: RngStreams::new(5),
-        number: 0,
-    };
-    let mut workload = system.workload(&[requests], context).unwrap();
+    })
+    .unwrap();
     workload.track_users(&trackers);
     workload.prepare().await.unwrap();
-    let (from, to) = (
-        clock.now().plus(Duration::from_secs(2)),
-        clock.now().plus(Duration::from_secs(7)),
-    );
     workload.start().await.unwrap();
     clock.sleep_until(to.plus(Duration::from_secs(3))).await;
     workload.stop_sending().await;
