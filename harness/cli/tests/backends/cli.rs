@@ -230,6 +230,7 @@ pub(crate) fn state_of(pid: u32) -> Option<char> {
 }
 
 /// Runs `docker` with `args`, which must succeed, and returns its output.
+#[cfg(feature = "docker")]
 #[track_caller]
 pub(crate) fn docker(args: &[&str]) -> String {
     let output = Command::new("docker").args(args).output().unwrap();
@@ -238,6 +239,7 @@ pub(crate) fn docker(args: &[&str]) -> String {
 }
 
 /// Returns a field of a container, such as `State.Status`.
+#[cfg(feature = "docker")]
 pub(crate) fn inspect(container: &str, field: &str) -> String {
     docker(&["inspect", "--format", &format!("{{{{.{field}}}}}"), container])
 }

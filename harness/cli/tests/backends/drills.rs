@@ -85,6 +85,7 @@ pub(super) async fn redis_example_keeps_acked_writes_only_with_aof(has_aof: bool
     Ok(())
 }
 
+#[cfg(feature = "docker")]
 pub(super) async fn chat_recovers_in_containers() -> Result {
     let system = brief(firedrill_chat::cluster()).backend("docker").field("shards", 1);
     let system = system.program(env!("CARGO_BIN_EXE_firedrill"));

@@ -75,6 +75,7 @@ pub(super) async fn link_enforces_connection_limit(backend: &str) {
     }
 }
 
+#[cfg(feature = "docker")]
 pub(super) async fn direct_connection_between_containers_is_a_bypass() {
     let (rig, link) = (Rig::on("docker").await, LinkId::between("n1", "n2"));
     rig.network().prepare_network(None).await.unwrap();

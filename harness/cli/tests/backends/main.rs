@@ -1,7 +1,10 @@
 //! Tests that run real processes or containers in real time. Nodes are this test binary in one of its [`roles`], so
 //! effects can be observed from both sides. [`runner`] describes how the tests are scheduled, skipped and retried.
+//!
+//! The tests of containers need `--features docker`.
 
 mod agent;
+#[cfg(feature = "docker")]
 mod attached;
 mod cli;
 mod client_hosts;
@@ -9,17 +12,21 @@ mod closures;
 mod clusters;
 #[path = "../common/mod.rs"]
 mod common;
+#[cfg(feature = "docker")]
 mod compose;
+#[cfg(feature = "docker")]
 mod default_command;
 mod disk;
 mod display;
 mod drills;
 mod drivers;
 mod etcd;
+#[cfg(feature = "docker")]
 mod external;
 mod fake_broker;
 mod fault_engine;
 mod http;
+#[cfg(feature = "docker")]
 mod images;
 mod isolation;
 mod lifecycle;
@@ -27,6 +34,8 @@ mod links;
 mod migrations;
 mod missed_faults;
 mod nodes;
+mod queue;
+#[cfg(feature = "docker")]
 mod residue;
 mod rig;
 mod roles;
@@ -36,7 +45,9 @@ mod server_faults;
 mod suite;
 mod telemetry;
 mod termination;
+#[cfg(feature = "docker")]
 mod testcontainers;
+#[cfg(feature = "docker")]
 mod user_data;
 mod witnessed_faults;
 
@@ -54,7 +65,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns the tests in the order in which they start, so the longest come first.
+/// Returns the tests in the order in which they start, so those that need the most shares or time come first.
 fn tests() -> Vec<Test> {
     let mut tests = Vec::new();
     // `add!(needs, module: test, ...)`, or `add!(needs, module(argument): test, ...)` for tests that take one.
@@ -67,40 +78,55 @@ fn tests() -> Vec<Test> {
             tests.push(Test::new(&name.replace('"', ""), &$needs, move || $module::$test($argument)));
         )+};
     }
-    add!([Docker], external: container_is_restored_after_faults);
-    add!([Docker], images: chat_and_controller_start_and_serve);
+    #[cfg(feature = "docker")]
+    {
+        add!([Docker], external: container_is_restored_after_faults);
+        add!([Docker], images: chat_and_controller_start_and_serve);
+        add!([Compose, Filters], compose:
+            peer_faults_take_effect_and_leave_no_rules,
+            self_restart_is_followed_and_is_a_bypass);
+        add!([Compose], compose:
+            shipped_project_takes_faults_and_is_removed,
+            listed_services_start_and_are_restarted_after_kills);
+        add!([RedisImage], attached: fault_that_something_else_ends_is_inconclusive, project_confines_and_admits_one_run);
+        add!([Docker, WholeHost], drills: chat_recovers_in_containers);
+        for opt_in in [false, true] {
+            add!([Compose], user_data(opt_in): compose_changes_existing_resources_only_with_opt_in);
+        }
+        add!([Docker], residue: next_start_sweeps_after_kill_at_any_time, guard_cleans_up_without_sweep);
+        add!([Docker], default_command: node_runs_image_default_command, drill_faults_work_on_an_image);
+        add!([RedisImage], testcontainers:
+            start_errors_name_their_cause,
+            image_keeps_its_files_over_a_kill,
+            request_settings_reach_every_node,
+            running_container_is_a_node_and_stays_with_the_test);
+        add!([RedisImage], user_data: host_paths_are_read_only_without_opt_in);
+        add!([Docker], nodes: limit_set_during_start_takes_effect);
+        add!([Docker], links: direct_connection_between_containers_is_a_bypass);
+        add!([], suite: skips_scenarios_without_a_docker_engine);
+        add!([], server_faults: clock_faults_are_refused_in_containers);
+    }
+    add!([WholeHost], drills: kill_leader_example_passes);
+    add!([Processor], telemetry:
+        run_joins_the_callers_trace_and_export_repeats_its_spans,
+        traces_of_encrypted_messages_hold_no_plaintext);
+    add!([Namespaces, Processor], client_hosts(Mode::Loopback): many_connections_stay_open);
+    add!([Processor], client_hosts(Mode::Proxy): many_connections_stay_open);
+    for persists in [false, true] {
+        add!([Redis, Processor], drills(persists): redis_example_keeps_acked_writes_only_with_aof);
+    }
     add!([Etcd], etcd:
         replaces_a_member_although_the_leader_is_killed,
         keeps_acked_writes_over_kill_and_isolation,
         only_serializable_reads_are_stale,
         operations_are_confirmed_by_the_nodes);
-    add!([Compose, Filters], compose:
-        peer_faults_take_effect_and_leave_no_rules,
-        self_restart_is_followed_and_is_a_bypass);
-    add!([Compose], compose:
-        shipped_project_takes_faults_and_is_removed,
-        listed_services_start_and_are_restarted_after_kills);
     add!([Etcd, Fuse], etcd: keeps_acked_writes_over_power_loss);
-    add!([RedisImage], attached: fault_that_something_else_ends_is_inconclusive, project_confines_and_admits_one_run);
-    add!([Docker, WholeHost], drills: chat_recovers_in_containers);
-    add!([WholeHost], drills: kill_leader_example_passes);
-    add!([Processor], telemetry:
-        run_joins_the_callers_trace_and_export_repeats_its_spans,
-        traces_of_encrypted_messages_hold_no_plaintext);
-    for persists in [false, true] {
-        add!([Redis, Processor], drills(persists): redis_example_keeps_acked_writes_only_with_aof);
-        add!([Compose], user_data(persists): compose_changes_existing_resources_only_with_opt_in);
-    }
-    add!([Docker], residue: next_start_sweeps_after_kill_at_any_time, guard_cleans_up_without_sweep);
-    add!([Docker], default_command: node_runs_image_default_command, drill_faults_work_on_an_image);
-    add!([RedisImage], testcontainers:
-        start_errors_name_their_cause,
-        image_keeps_its_files_over_a_kill,
-        request_settings_reach_every_node);
-    add!([RedisImage], user_data: host_paths_are_read_only_without_opt_in);
-    add!([Docker], nodes: limit_set_during_start_takes_effect);
-    add!([Docker], links: direct_connection_between_containers_is_a_bypass);
-    for (backend, needs) in [("docker", &[Docker][..]), ("process", &[])] {
+    let backends: [(&str, &[runner::Need]); _] = [
+        #[cfg(feature = "docker")]
+        ("docker", &[Docker]),
+        ("process", &[]),
+    ];
+    for (backend, needs) in backends {
         add!(*needs, drills(backend):
             concurrent_drills_heal_when_closure_ends,
             closure_workload_meets_client_faults,
@@ -119,7 +145,13 @@ fn tests() -> Vec<Test> {
         add!(*needs, migrations(backend): commands_report_failure_and_leave_no_process);
         add!(*needs, links(backend): faults_affect_only_their_link_and_direction, link_enforces_connection_limit);
     }
-    add!([RedisImage], testcontainers: running_container_is_a_node_and_stays_with_the_test);
+    add!([Fuse], witnessed_faults:
+        refused_damage_is_repaired_and_unread_damage_is_inconclusive,
+        syncfs_persists_only_its_own_file_system,
+        disk_counts_the_writes_of_a_node_but_not_of_a_command);
+    add!([Namespaces], witnessed_faults:
+        lookups_get_each_wrong_answer_until_the_heal,
+        dns_fault_without_lookups_is_inconclusive);
     add!([], suite:
         keeps_only_non_passing_runs_and_prints_reproduce_command,
         lists_and_filters_scenarios_by_name,
@@ -198,13 +230,6 @@ fn tests() -> Vec<Test> {
     for (traits, ..) in drivers::BROKERS {
         add!([], drivers(traits): broker_gets_its_verdict);
     }
-    add!([Fuse], witnessed_faults:
-        syncfs_persists_only_its_own_file_system,
-        disk_counts_the_writes_of_a_node_but_not_of_a_command,
-        refused_damage_is_repaired_and_unread_damage_is_inconclusive);
-    add!([Namespaces], witnessed_faults:
-        lookups_get_each_wrong_answer_until_the_heal,
-        dns_fault_without_lookups_is_inconclusive);
     add!([], witnessed_faults: failed_assertion_outlives_a_restart);
     add!([], display: terminal_shows_phase_and_active_faults);
     add!([], clusters:
@@ -231,8 +256,6 @@ fn tests() -> Vec<Test> {
         add!([Namespaces], client_hosts(fault): connections_resume_at_the_heal);
     }
     add!([Namespaces], client_hosts: relay_drops_a_request_that_was_abandoned_during_a_cut);
-    add!([Namespaces, Processor], client_hosts(Mode::Loopback): many_connections_stay_open);
-    add!([Processor], client_hosts(Mode::Proxy): many_connections_stay_open);
     add!([], isolation(Mode::Proxy): sockets_behave_as_without_the_harness);
     for (mode, needs) in [(Mode::Loopback, &[Namespaces][..]), (Mode::Proxy, &[])] {
         add!(*needs, isolation(mode): faults_hit_daemonised_descendants, server_exit_ends_node_despite_helper);

@@ -162,6 +162,7 @@ pub(super) async fn limits_are_enforced_or_rejected(backend: &str) {
     assert!(free.contains("unlimited memory"), "{free}");
 }
 
+#[cfg(feature = "docker")]
 pub(super) async fn limit_set_during_start_takes_effect() {
     let rig = Rig::on("docker").await;
     let spec = rig.node("n1", "relay").await;

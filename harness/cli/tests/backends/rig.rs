@@ -133,6 +133,7 @@ impl Rig {
     }
 
     /// Adopts a running container. The first address of the result is that of a link to its `port`.
+    #[cfg(feature = "docker")]
     pub(crate) async fn adopt(&self, name: &str, port: u16) -> (SocketAddr, NodeSpec) {
         let mut spec = self.node(name, "").await;
         spec.ready = Ready::Started;
@@ -178,6 +179,7 @@ impl Rig {
     }
 
     /// Undoes `actions` as the sweep after a dead harness does.
+    #[cfg(feature = "docker")]
     pub(crate) async fn sweep(&self, actions: Vec<JournalAction>) {
         let report = backend::clean_up_run(self.journal.run(), Some(actions), self.clock).await;
         assert_eq!(report.left, [""; 0]);

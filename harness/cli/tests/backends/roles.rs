@@ -13,6 +13,7 @@ use crate::runner::block_on;
 /// Environment variable that holds the role and its arguments, such as the client and peer addresses.
 pub(super) const ROLE: &str = "FIREDRILL_TEST_ROLE";
 /// The client and peer ports of a relay in its own container.
+#[cfg(feature = "docker")]
 pub(super) const FIXED_PORTS: [u16; 2] = [7000, 7001];
 
 /// Returns the path of this test binary.
@@ -20,6 +21,7 @@ pub(super) fn program() -> String {
     std::env::current_exe().unwrap().display().to_string()
 }
 
+#[cfg(feature = "docker")]
 pub(super) fn relay_on_fixed_ports() -> String {
     format!("relay 0.0.0.0:{} 0.0.0.0:{}", FIXED_PORTS[0], FIXED_PORTS[1])
 }
@@ -47,6 +49,7 @@ pub(super) fn run(role: &str) -> ExitCode {
         ["witness", address, index, tasks] => crate::server_faults::serve(address, index, tasks),
         ["store"] => crate::closures::kv_store::main().unwrap(),
         ["driver", traits] => crate::fake_broker::serve(traits),
+        #[cfg(feature = "docker")]
         ["harness", dir] => block_on(crate::residue::harness(dir.as_ref())),
         ["drill", backend, name] => block_on(crate::drills::run_until_interrupted(backend, name)),
         ["suite", backend] => return crate::suite::run(backend),

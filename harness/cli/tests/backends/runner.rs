@@ -18,7 +18,9 @@ use std::{
 use firedrill::{backend, base::Exit, controller::create_test_run_dir, drill};
 use libtest_mimic::{Arguments, Failed, Trial};
 use serde_json::Value;
-use tokio::{runtime::Runtime, sync::Semaphore};
+use tokio::runtime::Runtime;
+
+use crate::queue::Queue;
 
 /// The argument that runs one test in the current process.
 const RUN: &str = "--run-here";
@@ -40,10 +42,14 @@ pub(crate) enum Need {
     Processor,
     /// No other test beside it.
     WholeHost,
+    #[cfg(feature = "docker")]
     Docker,
+    #[cfg(feature = "docker")]
     RedisImage,
+    #[cfg(feature = "docker")]
     Compose,
     /// Packet filters in the network namespaces of containers.
+    #[cfg(feature = "docker")]
     Filters,
     Etcd,
     Redis,
@@ -57,13 +63,16 @@ impl Need {
         match self {
             Self::WholeHost => u32::MAX,
             Self::Processor => 4,
-            Self::Compose | Self::Etcd => 2,
+            Self::Etcd => 2,
+            #[cfg(feature = "docker")]
+            Self::Compose => 2,
             _ => 1,
         }
     }
 
     /// Returns why the host does not meet the need, if it does not.
     fn missing(self) -> Option<String> {
+        #[cfg(feature = "docker")]
         let docker = |images| (backend::find("docker").unwrap().missing)(images);
         let program = |name: &str| {
             let help = Command::new(name).arg("--help").output();
@@ -71,9 +80,13 @@ impl Need {
         };
         match self {
             Self::Processor | Self::WholeHost => None,
+            #[cfg(feature = "docker")]
             Self::Docker => docker(&[]),
+            #[cfg(feature = "docker")]
             Self::RedisImage => docker(&[crate::compose::IMAGE]),
+            #[cfg(feature = "docker")]
             Self::Compose => Self::RedisImage.missing().or_else(crate::compose::missing),
+            #[cfg(feature = "docker")]
             Self::Filters => (backend::find("existing").unwrap().missing_for_links)(),
             Self::Etcd => program("etcd").or_else(|| program("etcdctl")),
             Self::Redis => program("redis-server"),
@@ -158,18 +171,18 @@ pub(crate) fn drill_name() -> String {
     format!("backends-{}", std::process::id())
 }
 
-pub(crate) fn main(tests: Vec<Test>) -> ExitCode {
+pub(crate) fn main(mut tests: Vec<Test>) -> ExitCode {
     if let Some(name) = std::env::args().skip_while(|it| it != RUN).nth(1) {
         return run_here(tests.into_iter().find(|test| test.name == name).unwrap());
     }
     let mut arguments = Arguments::from_args();
-    // Every test waits for its shares on its own thread, so a retry comes after all first attempts.
+    // Every test waits for its shares on its own thread.
     arguments.test_threads.get_or_insert(tests.len());
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let all = SHARES_PER_PROCESSOR * processors.min(PROCESSORS_MAX);
-    let (shares, all) = (Arc::new(Semaphore::new(all)), u32::try_from(all).unwrap());
-    // Otherwise the first tests would wait for this and lose their place.
-    LazyLock::force(&RUNTIME);
+    let all = u32::try_from(SHARES_PER_PROCESSOR * processors.min(PROCESSORS_MAX)).unwrap();
+    let queue = Arc::new(Queue::new(all));
+    // The host is empty only at the start and at the end.
+    tests.sort_by_key(|test| !test.needs.contains(&Need::WholeHost));
     let mut missing = BTreeMap::new();
     let trials = tests.into_iter().map(|Test { name, needs, .. }| {
         let mut reasons = needs
@@ -184,14 +197,34 @@ pub(crate) fn main(tests: Vec<Test>) -> ExitCode {
             };
         }
         let own = needs.iter().map(|need| need.shares()).max().unwrap_or(1).min(all);
-        let (shares, captures) = (Arc::clone(&shares), !arguments.nocapture);
-        Trial::test(name.clone(), move || supervise(&name, &shares, [own, all], captures))
+        let (own_queue, captures) = (Arc::clone(&queue), !arguments.nocapture);
+        let trial = Trial::test(name.clone(), move || supervise(&name, &own_queue, all, captures));
+        if !arguments.is_filtered_out(&trial) && !arguments.is_ignored(&trial) {
+            queue.push(trial.name(), own);
+        }
+        trial
     });
     libtest_mimic::run(&arguments, trials.collect()).exit_code()
 }
 
-/// Runs a test in a child process, with its `own` shares at first and with `all` of them on a retry.
-fn supervise(name: &str, shares: &Semaphore, [own, all]: [u32; 2], captures: bool) -> Result<(), Failed> {
+/// Runs a queued test in a child process. A retry takes `all` shares, so it waits until the host is empty.
+fn supervise(name: &str, queue: &Queue, all: u32, captures: bool) -> Result<(), Failed> {
+    let mut output = String::new();
+    for attempt in 1..=ATTEMPTS {
+        if attempt > 1 {
+            queue.push_front(name, all);
+        }
+        match queue.run(name, || run_in_child(name, captures, &mut output))? {
+            Some(0) => return Ok(()),
+            Some(code) if code == i32::from(Exit::Inconclusive.code()) => {}
+            _ => break,
+        }
+    }
+    Err(output.into())
+}
+
+/// Returns the child's exit code. With `captures`, appends what it printed to `output`.
+fn run_in_child(name: &str, captures: bool, output: &mut String) -> std::io::Result<Option<i32>> {
     // A pipe could be held open by a process that outlives the test.
     let log = tempfile::NamedTempFile::new()?;
     let mut command = Command::new(std::env::current_exe()?);
@@ -201,15 +234,9 @@ fn supervise(name: &str, shares: &Semaphore, [own, all]: [u32; 2], captures: boo
             .stdout(log.as_file().try_clone()?)
             .stderr(log.as_file().try_clone()?);
     }
-    for attempt in 1..=ATTEMPTS {
-        let _held = block_on(shares.acquire_many(if attempt == 1 { own } else { all }))?;
-        match command.status()?.code() {
-            Some(0) => return Ok(()),
-            Some(code) if code == i32::from(Exit::Inconclusive.code()) => {}
-            _ => break,
-        }
-    }
-    Err(String::from_utf8_lossy(&fs::read(log.path())?).into())
+    let status = command.status()?;
+    *output += &String::from_utf8_lossy(&fs::read(log.path())?);
+    Ok(status.code())
 }
 
 fn run_here(test: Test) -> ExitCode {

@@ -303,12 +303,20 @@ pub(super) fn unsupported_faults_are_refused_by_name() {
     let full = Scenario::new(json!([{ "at": "0s", "disk_full": { "target": "all" } }]));
     full.expect(4, &["`1-disk_full` needs fuse_disk", "`disk: volatile`"]);
 
-    let jump = Scenario::new(json!([{ "at": "0s", "clock_jump": { "target": "all", "offset": "1s" } }])).to_string();
-    let expected = ["`1-clock_jump` needs wall_clock", "`--backend process`"];
-    let bench = Run::expect(&jump, "docker", 4, &expected).bench;
-    let mut command = bench.command(&jump, &[]);
+    let bench = crate::common::Bench::new();
+    let mut command = bench.command(&clock_jump(), &[]);
     let without_library = command.env("FIREDRILL_LIBFAKETIME", bench.path("absent")).output();
     Run::of(bench, &without_library.unwrap(), 4, &["libfaketime was not found"]);
+}
+
+#[cfg(feature = "docker")]
+pub(super) fn clock_faults_are_refused_in_containers() {
+    let expected = ["`1-clock_jump` needs wall_clock", "`--backend process`"];
+    Run::expect(&clock_jump(), "docker", 4, &expected);
+}
+
+fn clock_jump() -> String {
+    Scenario::new(json!([{ "at": "0s", "clock_jump": { "target": "all", "offset": "1s" } }])).to_string()
 }
 
 pub(super) fn crash_loop_and_repeated_kill_restart_the_node_each_time() {

@@ -96,8 +96,12 @@ pub(super) fn skips_scenarios_with_missing_requirements() {
         let skipped = |line: &str| line.contains("skipped:") && line.contains(&format!("`{program}`"));
         assert!(output.lines().any(skipped), "{output}");
     }
+}
 
-    let mut command = dir.command(&["shell"]);
+#[cfg(feature = "docker")]
+pub(super) fn skips_scenarios_without_a_docker_engine() {
+    let dir = ScenarioDir::new(&[("chat.yaml", &single_node())]);
+    let mut command = dir.command(&[]);
     command.env(ROLE, "suite docker");
     let output = command.env("DOCKER_HOST", "unix:///no/such/engine.sock").output();
     let expected = ["skipped: the backend `docker` needs a Docker engine", "1 ignored"];

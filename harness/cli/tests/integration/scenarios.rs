@@ -8,7 +8,7 @@ use std::{
 };
 
 use firedrill::{
-    backend, check, fault,
+    check, fault,
     plan::{self, PlanError},
     scenario::{self, LoadedScenario},
 };
@@ -48,8 +48,8 @@ fn of(group: &str) -> Vec<(String, LoadedScenario)> {
     found
 }
 
-#[test]
-fn every_scenario_plans_in_every_profile() {
+/// Plans each scenario that is meant for `wanted`, in each of its profiles.
+fn plan_all(wanted: &str) {
     let sizes = |(path, loaded): (String, LoadedScenario)| {
         let sizes = loaded
             .all_profiles()
@@ -65,7 +65,7 @@ fn every_scenario_plans_in_every_profile() {
         } else {
             "process"
         };
-        if backend::find(backend).is_none() {
+        if backend != wanted {
             continue;
         }
         match plan::plan(&loaded, None, backend) {
@@ -73,6 +73,25 @@ fn every_scenario_plans_in_every_profile() {
             Err(PlanError::Capability(why) | PlanError::Invalid(why)) => panic!("{path}: {why}"),
         }
     }
+}
+
+#[test]
+fn every_scenario_plans_in_every_profile() {
+    plan_all("process");
+}
+
+#[cfg(feature = "docker")]
+#[test]
+fn every_docker_scenario_plans_in_every_profile() {
+    plan_all("docker");
+}
+
+#[cfg(feature = "kubernetes")]
+#[test]
+fn every_kubernetes_scenario_plans_in_every_profile() {
+    // Without this line, the crate is not linked and registers no backend.
+    use firedrill_kubernetes as _;
+    plan_all("kubernetes");
 }
 
 #[test]
