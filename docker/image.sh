@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the image firedrill:local from a release build of this repository, and creates the controller's credentials.
+# Builds the image firedrill:local from a `dist` build of this repository, and creates the controller's credentials.
 #
 #   docker/image.sh [DIR]         use the binaries in DIR instead of building them
 #   BASE=IMAGE docker/image.sh    override the base image of docker/Dockerfile
@@ -10,8 +10,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 docker/credentials.sh
-programs=${1:-target/release}
-[ $# -gt 0 ] || cargo build --release --features docker,kubernetes
+programs=${1:-${CARGO_TARGET_DIR:-target}/dist}
+[ $# -gt 0 ] || cargo build --profile dist --features docker,kubernetes
 context=$(mktemp -d)
 trap 'rm -rf "$context"' EXIT
 mkdir -p "$context/prefix/bin"

@@ -36,10 +36,10 @@ echo "== programs"
 python3 -m venv "$target/release-tools"
 PATH=$target/release-tools/bin:$PATH
 pip install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.15.2 build==1.6.1
-compile() { cargo zigbuild --locked --release --target "$triple.$glibc" --target-dir "$target" "$@"; }
+compile() { cargo zigbuild --locked --profile dist --target "$triple.$glibc" --target-dir "$target" "$@"; }
 compile --features docker,kubernetes --bin firedrill --bin target-service
 compile --manifest-path drivers/Cargo.toml
-programs=("$target/$triple/release"/{firedrill,firedrill-driver,target-service})
+programs=("$target/$triple/dist"/{firedrill,firedrill-driver,target-service})
 newest=$({ echo "$glibc"; objdump -T "${programs[@]}" | grep -oP 'GLIBC_\K[0-9.]+'; } | sort -V | tail -n 1)
 [ "$newest" = "$glibc" ] || fail "the programs need glibc $newest, which is newer than $glibc"
 install -D -t "$prefix/bin" "${programs[@]:0:2}" release/firedrill-install

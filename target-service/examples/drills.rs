@@ -1,6 +1,6 @@
 //! Runs a directory of scenarios as tests. In your own crate, put this in `tests/drills.rs` with `harness = false`.
 //!
-//! `cargo run --example drills -- leader`
+//! `cargo run --release --example drills -- leader`
 
 // Registers the `messaging` system that these scenarios use.
 use firedrill_chat as _;

@@ -102,7 +102,7 @@ def row(tool, offered, result):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("program", help="a release build of firedrill")
+    parser.add_argument("program", help="firedrill, built with `--profile dist`")
     parser.add_argument("--seconds", type=int, default=8)
     parser.add_argument("--k6", type=int, nargs="*", default=[10000, 15000], metavar="RATE")
     parser.add_argument("--rates", type=int, nargs="*", default=[15000, 20000, 25000, 40000, 100000], metavar="RATE")

@@ -16,7 +16,7 @@ pub(crate) fn describe() -> String {
     let build = if cfg!(debug_assertions) {
         "debug build (results are not meaningful)"
     } else {
-        "release build"
+        "optimised build"
     };
     format!(
         "{} {} {}, {cores} cores, {build}",

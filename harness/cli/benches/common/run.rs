@@ -64,7 +64,7 @@ where
         args,
     };
     println!("# {}: {}\n", about.name, about.measures);
-    let profile = if cfg!(debug_assertions) { " --profile dev" } else { "" };
+    let profile = if cfg!(debug_assertions) { " --profile test" } else { "" };
     let given = Vec::from_iter(std::env::args().skip(1).filter(|it| it != "--bench")).join(" ");
     println!("- command: `cargo bench{profile} --bench {} -- {given}`", about.name);
     println!("- machine: {}", machine::describe());

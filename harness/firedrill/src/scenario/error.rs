@@ -1,9 +1,9 @@
 //! Scenario file errors, with line, column, value and remedy.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, ops::Range, sync::Arc};
 
+use annotate_snippets::{AnnotationKind, Level, Renderer, Snippet};
 use firedrill_core::base::did_you_mean;
-use miette::{Diagnostic, GraphicalReportHandler, GraphicalTheme, LabeledSpan, NamedSource, SourceCode};
 use serde_saphyr::{
     Error as YamlError, Location,
     path_map::{PathKey, PathKind},
@@ -29,24 +29,20 @@ pub struct Problem {
     pub message: String,
     /// Suggested remedy.
     pub help: Option<String>,
-    /// Byte offset and length in the source.
-    span: Option<(usize, usize)>,
-    source: Arc<NamedSource<String>>,
+    /// The bytes of `source` to underline.
+    span: Option<Range<usize>>,
+    /// The text of the file.
+    source: Arc<str>,
 }
 
 impl Problem {
-    fn new(
-        source: &Arc<NamedSource<String>>,
-        location: Option<Location>,
-        message: String,
-        help: Option<String>,
-    ) -> Self {
+    fn new(source: &Arc<str>, location: Option<Location>, message: String, help: Option<String>) -> Self {
         Self {
             line: location.map_or(0, |location| location.line()),
             column: location.map_or(0, |location| location.column()),
             message,
             help,
-            span: location.and_then(|location| span(source.inner(), location)),
+            span: location.and_then(|location| span(source, location)),
             source: Arc::clone(source),
         }
     }
@@ -67,25 +63,6 @@ impl fmt::Display for Problem {
 
 impl std::error::Error for Problem {}
 
-impl Diagnostic for Problem {
-    fn help<'a>(&'a self) -> Option<Box<dyn fmt::Display + 'a>> {
-        self.help.as_ref().map(|help| Box::new(help) as Box<dyn fmt::Display>)
-    }
-
-    fn source_code(&self) -> Option<&dyn SourceCode> {
-        self.span.map(|_| &*self.source as &dyn SourceCode)
-    }
-
-    fn labels(&self) -> Option<Box<dyn Iterator<Item = LabeledSpan> + '_>> {
-        let (offset, length) = self.span?;
-        Some(Box::new(std::iter::once(LabeledSpan::new(
-            Some("here".to_owned()),
-            offset,
-            length,
-        ))))
-    }
-}
-
 impl fmt::Display for ScenarioError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let lines = Vec::from_iter(self.problems.iter().map(|it| it.line_in(&self.path)));
@@ -98,7 +75,7 @@ impl std::error::Error for ScenarioError {}
 impl ScenarioError {
     /// Creates an error that concerns the whole file.
     pub(super) fn for_file(path: &str, message: impl Into<String>, help: &str) -> Self {
-        let source = Arc::new(NamedSource::new(path, String::new()));
+        let source = Arc::from("");
         let problem = Problem::new(&source, None, message.into(), Some(help.to_owned()));
         Self {
             path: path.to_owned(),
@@ -108,7 +85,7 @@ impl ScenarioError {
 
     /// Creates an error at `location`. `message` may end with `; remedy`.
     pub(super) fn located(path: &str, text: &str, location: Option<Location>, message: &str) -> Self {
-        let source = Arc::new(NamedSource::new(path, text.to_owned()));
+        let source = Arc::from(text);
         let (message, help) = split_remedy(message);
         Self {
             path: path.to_owned(),
@@ -118,7 +95,7 @@ impl ScenarioError {
 
     /// Converts an error from the YAML parser.
     pub(super) fn from_yaml(path: &str, text: &str, error: &YamlError) -> Self {
-        let source = Arc::new(NamedSource::new(path, text.to_owned()));
+        let source = Arc::from(text);
         let mut problems = Vec::new();
         collect(error, None, &mut |location, (message, help)| {
             problems.push(Problem::new(&source, location, message, help));
@@ -133,18 +110,19 @@ impl ScenarioError {
     /// Renders each problem with a source excerpt.
     #[must_use]
     pub fn render(&self, colour: bool) -> String {
-        let theme = if colour {
-            GraphicalTheme::unicode()
-        } else {
-            GraphicalTheme::unicode_nocolor()
-        };
-        let handler = GraphicalReportHandler::new_themed(theme).with_links(false);
+        let renderer = if colour { Renderer::styled() } else { Renderer::plain() };
         let mut out = String::new();
         for problem in &self.problems {
-            // Fall back to the one-line form if no excerpt can be drawn.
-            if problem.span.is_none() || handler.render_report(&mut out, problem).is_err() {
+            let Some(span) = problem.span.clone() else {
                 out += &(problem.line_in(&self.path) + "\n");
-            }
+                continue;
+            };
+            let excerpt = Snippet::source(&*problem.source).path(&self.path);
+            let report = Level::ERROR
+                .primary_title(&problem.message)
+                .element(excerpt.annotation(AnnotationKind::Primary.span(span)))
+                .elements(problem.help.iter().map(|help| Level::HELP.message(help)));
+            out += &(renderer.render(&[report]) + "\n");
         }
         out
     }
@@ -240,8 +218,8 @@ fn parser_message(error: &YamlError) -> String {
 /// Maximum length of a line shown as an excerpt, in bytes.
 const EXCERPT_MAX: usize = 400;
 
-/// Returns the byte offset and length to underline for `location`, clamped to `text`.
-fn span(text: &str, location: Location) -> Option<(usize, usize)> {
+/// Returns the bytes of `text` to underline for `location`. The range is empty at the end of a line.
+fn span(text: &str, location: Location) -> Option<Range<usize>> {
     let line_start = text
         .split_inclusive('\n')
         .take(usize::try_from(location.line()).ok()?.checked_sub(1)?)
@@ -259,10 +237,24 @@ fn span(text: &str, location: Location) -> Option<(usize, usize)> {
         .find([':', ',', ' ', '}', ']'])
         .filter(|length| *length > 0)
         .unwrap_or(rest.len());
-    Some((
-        line_start + offset_in_line,
-        length
-            .max(1)
-            .min(text.len().saturating_sub(line_start + offset_in_line)),
-    ))
+    let start = line_start + offset_in_line;
+    Some(start..start + length)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn excerpt_shows_the_place_the_value_and_the_remedy() {
+        let error = crate::scenario::read("x.yaml", "version: 2\n# Größe\nnmae: x\n").unwrap_err();
+        let expected = "\
+error: unknown key `nmae`
+ --> x.yaml:3:1
+  |
+3 | nmae: x
+  | ^^^^
+  |
+  = help: did you mean `name`?
+";
+        assert_eq!(error.render(false), expected);
+    }
 }
