@@ -61,6 +61,12 @@ install_tools() {
 # drivers COMMAND [OPTION]...: runs a Cargo command in the drivers' workspace.
 drivers() { cargo "$1" --locked --manifest-path drivers/Cargo.toml --target-dir "$CARGO_TARGET_DIR/drivers" "${@:2}"; }
 
+# The options of Cargo that add the Docker and Kubernetes backends, and the members that need them.
+everything=(--workspace --all-features)
+
+# list_tests [OPTION]...: prints each test's name, after the number of tests with that name.
+list_tests() { cargo test --quiet --tests "$@" -- --list | sed -n 's/: test$//p' | sort | uniq -c | sed 's/^ *//' | sort; }
+
 # when_idle COMMAND... &: runs it in the background, on processor time that nothing else wants.
 when_idle() {
   mkdir -p "$idle_group"
@@ -101,7 +107,7 @@ with_servers() { PATH=$servers/bin:$PATH "$@"; }
 discard_other_checkouts_build() {
   local stamp=$CARGO_TARGET_DIR/checkout profile
   if [ "$(cat "$stamp" 2>/dev/null)" = "$PWD" ]; then return; fi
-  for profile in dev release; do cargo clean --quiet --profile "$profile" --workspace; done
+  for profile in test release; do cargo clean --quiet --profile "$profile" --workspace; done
   cargo clean --quiet --manifest-path drivers/Cargo.toml --target-dir "$CARGO_TARGET_DIR/drivers" --workspace
   echo "$PWD" >"$stamp"
 }
