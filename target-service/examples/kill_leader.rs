@@ -8,7 +8,7 @@ pub(crate) async fn killed_leader_is_replaced() -> Result {
     let baseline = serde_json::json!({ "require": ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"] });
     let system = firedrill_chat::cluster().nodes(3).scenario("steady_state", baseline);
     let cluster = system.start().await?; // torn down on drop, panic and Ctrl-C
-    let load = cluster.load(SendMessages::per_second(60)).start().await?; // open loop
+    let load = cluster.load(SendMessages::per_second(60).probe(10)).start().await?; // open loop
     load.steady(secs(3)).await?; // Err(Inconclusive) if it never gets steady
     let fault = cluster.kill(Target::Leader).await?; // returns once the fault took effect
     let recovery = fault.recovered(secs(30)).await?; // no sleeps
