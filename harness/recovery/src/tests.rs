@@ -212,6 +212,40 @@ fn reconnects_count_until_the_fence() {
 }
 
 #[test]
+fn sessions_are_back_without_the_last_percent_and_despite_a_stall() {
+    let script = Script {
+        outages: vec![OutageSpec::ms(5000, 6000, Effect::Refuse)],
+        ..Script::default()
+    };
+    // Of 100 further sessions, `late` reconnect at 9 s. The others do at 6.45 s, while the harness stalls until 6.6 s.
+    let sessions_back = |late: u64| {
+        let mut events = script.events();
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && (at(6400)..at(6600)).contains(&op.intended)
+            {
+                (op.sent, op.done) = (at(6600), at(6600).plus(op.done.since(op.sent)));
+            }
+        }
+        for index in 0..100 {
+            let event = |ms, change| build::session_event(at(ms), 1000 + index, 0, change);
+            let reason = "reset".to_owned();
+            events.extend([
+                event(1000, build::connected(1, 0)),
+                event(5100, SessionChange::Lost { reason }),
+                event(if index < late { 9000 } else { 6600 }, build::connected(2, 0)),
+            ]);
+        }
+        events.sort_by_key(Event::at);
+        let rows = rows(&History::new(script.header(), events));
+        row(&rows, "1-kill", "send", "all").sessions_back_after_heal_ms
+    };
+    assert_within_bound(&sessions_back(1), 450.0, "one late session");
+    assert!(sessions_back(1).high() < Some(1000.0));
+    assert_within_bound(&sessions_back(2), 3000.0, "two late sessions");
+}
+
+#[test]
 fn catch_up_ignores_node_whose_replica_moved() {
     let script = Script {
         outages: vec![OutageSpec::ms(5000, 6000, Effect::Refuse)],
