@@ -452,8 +452,18 @@ impl Timing {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+
+    /// Returns the configuration of node `node` in a new cluster of `nodes` nodes and `shards` shards.
+    pub(crate) fn config(node: u64, nodes: u64, shards: u32) -> NodeConfig {
+        let at = SocketAddr::from(([127, 0, 0, 1], 1));
+        let peers = (1..=nodes).map(|id| (id, at)).collect();
+        NodeConfig {
+            bootstrap: true,
+            ..NodeConfig::new(node, peers, [at, at], "unused".into(), shards)
+        }
+    }
 
     const TEXT: &str = r#"
 node = 2

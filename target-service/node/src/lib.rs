@@ -36,12 +36,10 @@ mod snapshots;
 mod startup;
 mod state;
 mod telemetry;
-#[cfg(test)]
-mod tests;
 
 pub use admin::backup_state::BackupDirError;
 pub use admin::restore::{RestoreError, RestoreSummary, restore};
-pub use admin::wipe::{WipeError, wipe};
+pub use admin::wipe::{WipeError, check_removable, wipe};
 pub use admission::{Capacity, LoginRamp, Protections};
 pub use chat_state::injected_bug::{InjectedBug, InjectedBugs};
 pub use config::{

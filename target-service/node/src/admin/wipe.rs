@@ -71,7 +71,7 @@ pub enum WipeError {
 ///
 /// # Errors
 /// Returns the first group that would not.
-pub(crate) fn check_removable(config: &NodeConfig, others: &[StatusResponse]) -> Result<(), WipeError> {
+pub fn check_removable(config: &NodeConfig, others: &[StatusResponse]) -> Result<(), WipeError> {
     let me = config.node;
     if let Some(foreign) = others.iter().find(|status| status.cluster != config.cluster) {
         return Err(WipeError::ForeignNode {
@@ -152,7 +152,7 @@ mod tests {
     use firedrill_proto::chat::v1::{PlacementStatus, ShardStatus};
 
     use super::*;
-    use crate::tests::config;
+    use crate::config::tests::config;
 
     fn status_of(node: u64, voters: &[u64], leader: u64, applied: u64) -> StatusResponse {
         let shard = ShardStatus {

@@ -122,7 +122,7 @@ impl Routes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::config;
+    use crate::config::tests::config;
 
     #[test]
     fn large_clusters_spread_shards_deterministically() {

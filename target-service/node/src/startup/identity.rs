@@ -155,7 +155,7 @@ mod tests {
     use chat_state::env::{SimDisk, WallClock};
 
     use super::*;
-    use crate::tests::config;
+    use crate::config::tests::config;
 
     struct FixedClock(u64);
 

@@ -7,7 +7,7 @@ use chat_state::{
 use firedrill_proto::chat::v1::BackupAction::{BackupAbort, BackupFinish, BackupStart};
 
 use super::*;
-use crate::{restore, router::Router};
+use chat_node::{restore, router::Router};
 
 const SHARDS: u32 = 2;
 

@@ -5,7 +5,6 @@ use super::{
     replica_moves::{begin, ended, held_by},
     *,
 };
-use crate::admin::wipe::check_removable;
 
 async fn statuses(cluster: &Cluster, nodes: &[u64]) -> Vec<StatusResponse> {
     let mut responses = Vec::new();

@@ -4,7 +4,7 @@ use super::{
     backup::{finished, restored, share, start_backup},
     *,
 };
-use crate::router::Router;
+use chat_node::router::Router;
 
 const SHARDS: u32 = 2;
 /// The nodes of the successor cluster.

@@ -33,10 +33,8 @@ use chat_state::{
 };
 use firedrill_proto::chat::v1::{peer_message::Message, start_operation_request::Operation, subscribe_event::Event, *};
 
-use crate::{Refusal, *};
+use chat_node::{Refusal, *};
 use cluster::*;
-
-pub(crate) use cluster::config;
 
 #[tokio::test(start_paused = true)]
 async fn messages_are_stored_and_delivered_in_order() {

@@ -10,7 +10,7 @@ fn ms(ms: u64) -> Duration {
 }
 
 /// Limits the node to ten sends per second.
-fn slow(config: &mut crate::NodeConfig) {
+fn slow(config: &mut chat_node::NodeConfig) {
     config.capacity.per_second = 10;
 }
 

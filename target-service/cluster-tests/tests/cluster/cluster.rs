@@ -6,10 +6,9 @@ use chat_state::env::{Clock, Transport, WallClock};
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::{channel, run};
 
 /// Returns the configuration of node `node` in a cluster of `nodes` nodes and `shards` shards.
-pub(crate) fn config(node: u64, nodes: u64, shards: u32) -> NodeConfig {
+pub(super) fn config(node: u64, nodes: u64, shards: u32) -> NodeConfig {
     let at = SocketAddr::from(([127, 0, 0, 1], 1));
     let peers = (1..=nodes).map(|id| (id, at)).collect();
     NodeConfig {
@@ -72,22 +71,31 @@ impl Transport for NodeTransport {
     }
 }
 
-impl NodeHandle {
-    pub(super) async fn ask<Q: Rpc>(&self, request: Q) -> Answer<Q::Response> {
+/// Shorthands for calls to one node.
+pub(super) trait Ask {
+    async fn ask_with<Q: Rpc>(&self, request: Q, call: Call) -> Answer<Q::Response>;
+
+    async fn ask<Q: Rpc>(&self, request: Q) -> Answer<Q::Response> {
         self.ask_with(request, default_call()).await
     }
 
-    pub(super) async fn ask_with<Q: Rpc>(&self, request: Q, call: Call) -> Answer<Q::Response> {
+    /// Makes a call that must be refused.
+    async fn refusal(&self, request: impl Rpc) -> Refusal;
+
+    /// Makes a call in a task of its own.
+    fn spawn(&self, request: impl Rpc) -> JoinHandle<Answer<Response>>;
+}
+
+impl Ask for NodeHandle {
+    async fn ask_with<Q: Rpc>(&self, request: Q, call: Call) -> Answer<Q::Response> {
         Ok(self.call(request.into(), call).await?.decode().unwrap())
     }
 
-    /// Makes a call that must be refused.
-    pub(super) async fn refusal(&self, request: impl Rpc) -> Refusal {
+    async fn refusal(&self, request: impl Rpc) -> Refusal {
         self.call(request.into(), default_call()).await.unwrap_err()
     }
 
-    /// Makes a call in a task of its own.
-    pub(super) fn spawn(&self, request: impl Rpc) -> JoinHandle<Answer<Response>> {
+    fn spawn(&self, request: impl Rpc) -> JoinHandle<Answer<Response>> {
         let (node, request) = (self.clone(), request.into());
         tokio::spawn(async move { node.call(request, default_call()).await })
     }
@@ -140,11 +148,11 @@ impl Cluster {
     }
 
     /// Returns a node's backup disk, or an error if it has none.
-    fn backup_disk(&self, node: u64) -> Result<Option<Arc<dyn chat_state::env::Disk>>, crate::BackupDirError> {
+    fn backup_disk(&self, node: u64) -> Result<Option<Arc<dyn chat_state::env::Disk>>, chat_node::BackupDirError> {
         let disk = self
             .backups
             .get(&node)
-            .ok_or_else(|| crate::BackupDirError("it does not exist".into()))?;
+            .ok_or_else(|| chat_node::BackupDirError("it does not exist".into()))?;
         Ok(Some(Arc::new(disk.attach())))
     }
 
