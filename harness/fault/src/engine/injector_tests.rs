@@ -16,7 +16,10 @@ use crate::{
 /// A fault that logs each `set`. Its `verify` never returns for the state `hangs_when`.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 struct Switch<const HEALS: bool> {
+    target: String,
     hangs_when: Option<bool>,
+    /// Makes `verify` fail.
+    has_no_effect: bool,
     #[serde(skip)]
     log: Arc<Mutex<Vec<bool>>>,
 }
@@ -45,7 +48,7 @@ impl<const HEALS: bool> FaultKind for Switch<HEALS> {
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         Ok(ResolvedFault::new(
             self.clone(),
-            Footprint::of(vec!["setting".to_owned()]),
+            Footprint::of(vec![self.target.clone()]),
         ))
     }
 }
@@ -60,6 +63,9 @@ impl<const HEALS: bool> Toggle for Switch<HEALS> {
     async fn verify(&self, _: &FaultContext, active: bool) -> Result<String, BoxError> {
         if self.hangs_when == Some(active) {
             std::future::pending::<()>().await;
+        }
+        if self.has_no_effect {
+            return Err("no effect".into());
         }
         Ok("seen".to_owned())
     }
@@ -77,6 +83,25 @@ async fn overlapping_fault_is_skipped_and_its_heal_leaves_the_first_active() {
     rig.engine.heal("1").await.unwrap();
     assert_eq!(switch.inject(&rig, "3").await.outcome, "installed");
     assert_eq!(switch.log(), [true, false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn fault_on_another_target_is_installed_if_it_has_an_effect() {
+    let rig = rig();
+    for (target, has_no_effect, outcome) in [
+        ("a", false, "installed"),
+        ("b", false, "installed"),
+        ("c", true, "indeterminate"),
+    ] {
+        let switch = Switch::<true> {
+            target: target.to_owned(),
+            has_no_effect,
+            ..Switch::default()
+        };
+        assert_eq!(switch.inject(&rig, target).await.outcome, outcome, "{target}");
+    }
+    rig.engine.heal("b").await.unwrap();
+    assert_eq!(rig.changes("b"), ["requested", "installed", "heal requested", "healed"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,8 @@ mod armed;
 mod injector_tests;
 mod lifecycle;
 mod status_snapshot;
+#[cfg(test)]
+mod tests;
 
 use std::{
     sync::{Arc, Mutex, OnceLock},
