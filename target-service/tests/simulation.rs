@@ -22,8 +22,7 @@ fn events(seed: &str) -> Vec<String> {
     text.lines().skip(1).map(str::to_owned).collect()
 }
 
-#[test]
-fn one_seed_gives_the_same_events() {
+pub(super) fn one_seed_gives_the_same_events() {
     let (first, again) = (events("5"), events("5"));
     assert!(first.len() > 500, "{}", first.len());
     assert_eq!(first.iter().zip(&again).find(|(a, b)| a != b), None);
@@ -31,15 +30,13 @@ fn one_seed_gives_the_same_events() {
     assert!(first != events("6"), "the seed has no effect");
 }
 
-#[test]
-fn external_programs_are_refused_by_name() {
+pub(super) fn external_programs_are_refused_by_name() {
     let bench = Bench::new();
     let output = bench.output(&["run", "etcd-leader-kill", "--backend", "sim", "--out", "out"]);
     assert_output(&output, 4, &["etcd", "sim"]);
 }
 
-#[test]
-fn node_data_is_removed_only_after_a_pass() {
+pub(super) fn node_data_is_removed_only_after_a_pass() {
     let passing = single_node();
     let failing = passing.replace("checks: all", "checks: all, recovery: [send.worst_gap > 1h]");
     for (yaml, flags, code, is_kept) in [
@@ -65,8 +62,7 @@ fn explore(bench: &Bench, inject_bug: &str, options: &[&str], code: i32) -> Valu
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-#[test]
-fn explore_shrinks_a_violation_to_a_scenario_that_fails() {
+pub(super) fn explore_shrinks_a_violation_to_a_scenario_that_fails() {
     let bench = Bench::new();
     let found = &explore(&bench, ", inject_bug: ack-before-durable", &["--seed=5"], 7)["violations"][0];
     assert!(found["steps_found"] == 2 && found["steps"] == 1, "{found}");
@@ -74,8 +70,7 @@ fn explore_shrinks_a_violation_to_a_scenario_that_fails() {
     assert_output(&rerun, 7, &[found["check"].as_str().unwrap()]);
 }
 
-#[test]
-fn explore_passes_without_an_injected_bug_and_resumes() {
+pub(super) fn explore_passes_without_an_injected_bug_and_resumes() {
     let (bench, resume) = (Bench::new(), "--resume=runs/explore-1");
     assert_eq!(explore(&bench, "", &["--runs=1"], 0)["passed"], 1);
     let journal = bench.read("runs/explore-1/trials.jsonl");
@@ -102,13 +97,11 @@ fn simulate(yaml: &str, code: i32, expected: &[&str]) -> Bench {
 
 const UNRELIABLE_PEERS: &str = include_str!("../../scenarios/chat/fault/unreliable-peers.yaml");
 
-#[test]
-fn replication_survives_message_faults_and_power_loss() {
+pub(super) fn replication_survives_message_faults_and_power_loss() {
     simulate(UNRELIABLE_PEERS, 0, &["PASS"]);
 }
 
-#[test]
-fn acknowledgement_before_sync_violates_an_invariant() {
+pub(super) fn acknowledgement_before_sync_violates_an_invariant() {
     let yaml = UNRELIABLE_PEERS.replace("small_log: true", "inject_bug: ack-before-sync");
     simulate(
         &yaml.replace("timeout: 30s", "timeout: 3s"),
@@ -124,8 +117,7 @@ fn operations(system: &str, operations: &[&str]) -> String {
     yaml.replace("shards: 2", system)
 }
 
-#[test]
-fn nodes_are_added_removed_and_upgraded_under_load() {
+pub(super) fn nodes_are_added_removed_and_upgraded_under_load() {
     let steps = [
         "add_nodes: { nodes: [n4] }",
         "upgrade: { to: \"2\", gate: none }",
@@ -138,8 +130,7 @@ fn nodes_are_added_removed_and_upgraded_under_load() {
     );
 }
 
-#[test]
-fn sends_are_attributed_to_the_new_shard_after_a_split() {
+pub(super) fn sends_are_attributed_to_the_new_shard_after_a_split() {
     let bench = simulate(
         &operations("shards: 2", &["split_shard: { shard: 0, to: 1 }"]),
         0,

@@ -41,8 +41,7 @@ expect:
 status_interval: 500ms
 ";
 
-#[test]
-fn fault_is_attributed_to_its_system_and_users_spill_over() {
+pub(super) fn fault_is_attributed_to_its_system_and_users_spill_over() {
     let bench = Bench::new();
     let output = bench.run(SCENARIO, &["--backend=sim"]);
     let run = bench.json("out/run.json");
@@ -79,8 +78,7 @@ fn fault_is_attributed_to_its_system_and_users_spill_over() {
     assert_spillover(&bench, &run);
 }
 
-#[test]
-fn bystander_survives_30x_load_on_shared_discovery() {
+pub(super) fn bystander_survives_30x_load_on_shared_discovery() {
     let scenario = include_str!("../../scenarios/chat/overload/shared-directory.yaml");
     let (bench, scenario) = (Bench::new(), format!("{scenario}status_interval: 500ms\n"));
     let output = bench.run(&scenario, &["--backend=sim"]);

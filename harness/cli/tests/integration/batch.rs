@@ -4,16 +4,14 @@ use serde_json::Value;
 
 use crate::common::{Bench, assert_output, single_node, text};
 
-#[test]
-fn duplicate_run_is_a_usage_error() {
+pub(super) fn duplicate_run_is_a_usage_error() {
     let bench = Bench::new();
     let twice = bench.run(&single_node(), &["scenario.yaml"]);
     assert_output(&twice, 2, &["small with seed 7 is requested twice"]);
     assert!(!bench.path("out").exists(), "no run should have started");
 }
 
-#[test]
-fn repeat_writes_one_document_and_a_batch_summary() {
+pub(super) fn repeat_writes_one_document_and_a_batch_summary() {
     let bench = Bench::new();
     bench.write("scenario.yaml", single_node());
     let run = bench.output(&["run", "scenario.yaml", "--backend=sim", "--repeat=2", "--format=json"]);
@@ -28,8 +26,7 @@ fn repeat_writes_one_document_and_a_batch_summary() {
     }
 }
 
-#[test]
-fn existing_output_is_neither_overwritten_nor_adopted() {
+pub(super) fn existing_output_is_neither_overwritten_nor_adopted() {
     let other_run = r#"{"scenario": "other", "seed": 7, "exit_code": 0}"#;
     for (file, flags) in [
         ("out/summary.json", &["--repeat", "2"][..]),
@@ -44,8 +41,7 @@ fn existing_output_is_neither_overwritten_nor_adopted() {
     }
 }
 
-#[test]
-fn resume_reuses_only_a_run_of_the_same_plan() {
+pub(super) fn resume_reuses_only_a_run_of_the_same_plan() {
     let (bench, yaml) = (Bench::new(), single_node());
     assert_output(&bench.run(&yaml, &["--backend=sim"]), 0, &[]);
     let resume = |yaml: &str| bench.run(yaml, &["--backend=sim", "--resume"]);

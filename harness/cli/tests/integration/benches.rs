@@ -15,8 +15,7 @@ fn read(path: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-#[test]
-fn each_benchmark_is_run_by_ci_and_documented() {
+pub(super) fn each_benchmark_is_run_by_ci_and_documented() {
     let manifest: toml::Table = read("Cargo.toml").parse().unwrap();
     let benches = manifest["bench"].as_array().unwrap();
     assert!(!benches.is_empty());
@@ -32,8 +31,7 @@ fn each_benchmark_is_run_by_ci_and_documented() {
     }
 }
 
-#[test]
-fn quantiles_use_nearest_rank() {
+pub(super) fn quantiles_use_nearest_rank() {
     let of = |count: u64| Distribution::of((1..=count).rev().map(Duration::from_millis).collect());
     let at = |count: u64, per_mille: usize| of(count).at(per_mille).map(|at| at.as_millis());
     assert_eq!(at(0, 500), None);
@@ -54,8 +52,7 @@ fn quantiles_use_nearest_rank() {
     assert_eq!(of(2).cells().len(), Distribution::HEAD.len());
 }
 
-#[test]
-fn durations_show_three_digits_and_a_unit() {
+pub(super) fn durations_show_three_digits_and_a_unit() {
     for (us, text) in [
         (0, "0.00 µs"),
         (7, "7.00 µs"),
@@ -67,8 +64,7 @@ fn durations_show_three_digits_and_a_unit() {
     }
 }
 
-#[test]
-fn table_renders_as_aligned_markdown() {
+pub(super) fn table_renders_as_aligned_markdown() {
     let mut table = Table::new("Title", &["way", "p50"]);
     table.row("direct", ["1.00 µs".to_owned()]);
     table.row("short", []);

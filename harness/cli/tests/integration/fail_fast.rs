@@ -56,8 +56,7 @@ fn assert_check_agrees(bench: &Bench) {
     assert_eq!(document, bench.json("out/run.json"));
 }
 
-#[test]
-fn violation_is_reported_when_it_happens_and_the_run_goes_on() {
+pub(super) fn violation_is_reported_when_it_happens_and_the_run_goes_on() {
     let bench = Bench::new();
     let output = bench.run(&corrupting(), &["--backend=sim"]);
     // Only the analysis objects to settling: the steady-state conditions allow failed deliveries.
@@ -76,8 +75,7 @@ fn violation_is_reported_when_it_happens_and_the_run_goes_on() {
     assert_check_agrees(&bench);
 }
 
-#[test]
-fn fail_fast_heals_reads_back_and_blames_only_the_violation() {
+pub(super) fn fail_fast_heals_reads_back_and_blames_only_the_violation() {
     let run = || {
         let bench = Bench::new();
         assert_output(&bench.run(&duplicating(), &["--backend=sim", "--fail-fast"]), 7, &[]);
@@ -112,8 +110,7 @@ fn fail_fast_heals_reads_back_and_blames_only_the_violation() {
     assert!(events == self::events(&run()), "the same seed gave other events");
 }
 
-#[test]
-fn fail_fast_ends_a_batch() {
+pub(super) fn fail_fast_ends_a_batch() {
     let bench = Bench::new();
     let output = bench.run(
         &corrupting(),
@@ -124,8 +121,7 @@ fn fail_fast_ends_a_batch() {
     assert!(!bench.path("out/small/8").exists());
 }
 
-#[test]
-fn stopped_run_without_a_violation_is_inconclusive() {
+pub(super) fn stopped_run_without_a_violation_is_inconclusive() {
     let script = Script {
         outages: vec![OutageSpec::ms(5000, 6000, Effect::Refuse)],
         ..Script::default()

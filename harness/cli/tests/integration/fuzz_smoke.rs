@@ -15,8 +15,7 @@ use firedrill::{
 };
 use firedrill_core::history::raw;
 
-#[test]
-fn scenario() {
+pub(super) fn scenario() {
     // The bundled scenarios are the corpus, so it never goes stale.
     let all = mutate::files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios"));
     let files: Vec<Vec<u8>> = all
@@ -27,8 +26,7 @@ fn scenario() {
     mutate::smoke("scenario", &files, fuzz_load);
 }
 
-#[test]
-fn history() {
+pub(super) fn history() {
     let mut corpus = seeds("history");
     // One event of each type. Mutants of a file that no longer parses would reach little code.
     let lines = include_str!("../../../../fuzz/corpus/history/all.jsonl").lines();
@@ -45,8 +43,7 @@ fn seeds(target: &str) -> Vec<Vec<u8>> {
     files.into_iter().map(|(_, bytes)| bytes).collect()
 }
 
-#[test]
-fn edn() {
+pub(super) fn edn() {
     assert!(
         seeds("edn").iter().all(|it| edn::check(it)),
         "a seed is no longer valid"
@@ -54,8 +51,7 @@ fn edn() {
     mutate::smoke("edn", &seeds("edn"), |bytes| _ = edn::check(bytes));
 }
 
-#[test]
-fn driver() {
+pub(super) fn driver() {
     use firedrill_system::driver::fuzz::converse;
     assert_eq!(converse(&seeds("driver")[0]), Ok(()), "the seed is no longer valid");
     mutate::smoke("driver", &seeds("driver"), |bytes| _ = converse(bytes));

@@ -35,8 +35,7 @@ fn parts(output: Output) -> (Option<i32>, String, String) {
     (output.status.code(), stdout, stderr)
 }
 
-#[test]
-fn prints_the_intact_records_and_then_any_problem() {
+pub(super) fn prints_the_intact_records_and_then_any_problem() {
     let bench = Bench::new();
     let records = synthetic(&bench);
     let (code, stdout, stderr) = parts(bench.output(&["history", "out"]));
@@ -56,8 +55,7 @@ fn prints_the_intact_records_and_then_any_problem() {
     assert!(stderr.contains("truncated after record"), "{stderr}");
 }
 
-#[test]
-fn closed_pipe_ends_the_command_early_and_a_full_disk_fails_it() {
+pub(super) fn closed_pipe_ends_the_command_early_and_a_full_disk_fails_it() {
     let bench = Bench::new();
     // A command that read on to the end would report the extra record.
     synthetic(&bench);
@@ -75,8 +73,7 @@ fn closed_pipe_ends_the_command_early_and_a_full_disk_fails_it() {
     assert_output(&output, 1, &["failed to print the history"]);
 }
 
-#[test]
-fn no_command_passes_a_changed_or_truncated_history() {
+pub(super) fn no_command_passes_a_changed_or_truncated_history() {
     let bench = Bench::new();
     let scenario = single_node().replace("checks: all", "checks: all, recovery: [send.worst_gap < 10ms]");
     assert_output(&bench.run(&scenario, &["--backend=sim"]), 6, &[]);

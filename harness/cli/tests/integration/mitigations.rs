@@ -42,8 +42,7 @@ fn revert(mitigation: &mut SystemEntry, outage: &SystemEntry, key: &str) -> bool
     differed
 }
 
-#[test]
-fn mitigation_shares_load_and_system_with_outage() {
+pub(super) fn mitigation_shares_load_and_system_with_outage() {
     // Each mitigation, its outage, the system keys that it changes, and whether it has the same steps.
     for (name, of, keys, same_steps) in [
         ("whatsapp-2014-two-networks", "whatsapp-2014-vlan", "", false),
@@ -86,8 +85,7 @@ fn mitigation_shares_load_and_system_with_outage() {
     }
 }
 
-#[test]
-fn mitigation_differs_from_outage_only_in_its_fix() {
+pub(super) fn mitigation_differs_from_outage_only_in_its_fix() {
     let gate = load("../mitigations/whatsapp-2017-health-gate").scenario;
     let outage = load("whatsapp-2017-bad-update").scenario;
     let build = |scenario: &Scenario| {
@@ -108,8 +106,7 @@ fn mitigation_differs_from_outage_only_in_its_fix() {
 
 /// Clients must restart after recovery has finished. Otherwise their load merges into the first dip, and the second dip
 /// cannot be used to compare recovery strategies.
-#[test]
-fn clients_restart_after_recovery_in_every_profile() {
+pub(super) fn clients_restart_after_recovery_in_every_profile() {
     let sizes = load("meta-2021-backbone").all_profiles();
     for loaded in sizes.unwrap_or_else(|error| panic!("{}", error.render(false))) {
         let scenario = &loaded.scenario;
@@ -136,8 +133,7 @@ fn clients_restart_after_recovery_in_every_profile() {
     }
 }
 
-#[test]
-fn negative_scenario_omits_only_the_fix() {
+pub(super) fn negative_scenario_omits_only_the_fix() {
     let outage = load("telegram-2014-surge").scenario;
     let twin = load("../negative/telegram-2014-no-server-added").scenario;
     assert_same_setup(&twin, &outage);

@@ -24,8 +24,7 @@ fn json(bench: &Bench, command: &str, code: i32) -> Value {
     serde_json::from_str(&stdout(bench, command, code)).unwrap()
 }
 
-#[test]
-fn new_scenario_validates_and_plans() {
+pub(super) fn new_scenario_validates_and_plans() {
     let bench = with_scenario();
     assert_eq!(stdout(&bench, "validate good.yaml", 0), "ok      good.yaml good\n");
     let plan = json(&bench, "plan good.yaml --seed 9 --format json", 0);
@@ -36,8 +35,7 @@ fn new_scenario_validates_and_plans() {
     stdout(&bench, "new good", 2);
 }
 
-#[test]
-fn new_writes_a_driver_with_its_scenario_or_neither() {
+pub(super) fn new_writes_a_driver_with_its_scenario_or_neither() {
     let bench = Bench::new();
     let read = |file: &str| std::fs::read_to_string(bench.path(file)).unwrap();
     std::fs::create_dir(bench.path("a,b")).unwrap();
@@ -53,8 +51,7 @@ fn new_writes_a_driver_with_its_scenario_or_neither() {
     assert!(!bench.path("pubsub.yaml").exists());
 }
 
-#[test]
-fn invalid_files_exit_with_3_and_a_location() {
+pub(super) fn invalid_files_exit_with_3_and_a_location() {
     let bench = with_scenario();
     let mut bomb = "a: &a [x, x, x, x, x, x, x, x]\n".to_owned();
     for (last, next) in ('a'..'i').zip('b'..) {
@@ -97,8 +94,7 @@ fn invalid_files_exit_with_3_and_a_location() {
     );
 }
 
-#[test]
-fn usage_errors_exit_with_2_and_a_hint() {
+pub(super) fn usage_errors_exit_with_2_and_a_hint() {
     let bench = Bench::new();
     for (args, expected) in [
         (&["validat"][..], "validate"),
@@ -115,8 +111,7 @@ fn usage_errors_exit_with_2_and_a_hint() {
     }
 }
 
-#[test]
-fn generates_completions_man_pages_schema_and_lists() {
+pub(super) fn generates_completions_man_pages_schema_and_lists() {
     let bench = Bench::new();
     for shell in ["bash", "zsh", "fish"] {
         assert!(stdout(&bench, &format!("completions {shell}"), 0).contains("validate"));
@@ -131,8 +126,7 @@ fn generates_completions_man_pages_schema_and_lists() {
     }
 }
 
-#[test]
-fn shipped_scenarios_are_available_outside_the_checkout() {
+pub(super) fn shipped_scenarios_are_available_outside_the_checkout() {
     for command in [
         "plan whatsapp-2014-vlan",
         "explain whatsapp-2014-vlan",

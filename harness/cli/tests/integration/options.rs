@@ -36,8 +36,7 @@ fn check(start: &str, last_line: &str, expected: &str) {
     }
 }
 
-#[test]
-fn selectors_must_select_something_that_is_measured() {
+pub(super) fn selectors_must_select_something_that_is_measured() {
     for (section, expr, expected) in [
         ("slo", "send[zone:a,fault:2-flap.2].success > 9%", ""),
         ("slo", "send[system:chat,fault:1-kill].success > 9%", ""),
@@ -81,8 +80,7 @@ fn command(keys: &str) -> String {
     format!("system: {{ kind: command, nodes: 1, command: [web], ready: {{ tcp: client }}, {keys} }}")
 }
 
-#[test]
-fn each_request_key_is_rejected_by_the_clients_that_lack_it() {
+pub(super) fn each_request_key_is_rejected_by_the_clients_that_lack_it() {
     let schema = scenario::schema();
     let keys = schema["$defs"]["RequestEntry"]["properties"].as_object().unwrap();
     for key in keys.keys().filter(|key| *key != "sessions") {
@@ -111,8 +109,7 @@ fn each_request_key_is_rejected_by_the_clients_that_lack_it() {
     }
 }
 
-#[test]
-fn framing_headers_must_fit_the_body() {
+pub(super) fn framing_headers_must_fit_the_body() {
     for (headers, expected) in [
         ("Content-Length: '3'", ""),
         ("Transfer-Encoding: chunked", ""),
@@ -125,8 +122,7 @@ fn framing_headers_must_fit_the_body() {
     }
 }
 
-#[test]
-fn settings_without_an_effect_are_rejected() {
+pub(super) fn settings_without_an_effect_are_rejected() {
     let start = format!(
         "{HEADER}{}\nload:\n  - {{ request: {{}}, rate: 1/s, probe: 5/s }}\n",
         command("client: http")
@@ -204,15 +200,13 @@ fn assert_backend_rejects(backend: &str, key: &str, settings: &str) {
     assert!(missing.contains(&format!("sets `{key}`")), "{missing}");
 }
 
-#[test]
-fn settings_that_processes_would_ignore_are_rejected() {
+pub(super) fn settings_that_processes_would_ignore_are_rejected() {
     assert_backend_rejects("process", "peers", "peers: '{name}'");
     assert_backend_rejects("process", "volumes", "image: redis, volumes: { /data: '{dir}/data' }");
 }
 
 #[cfg(feature = "docker")]
-#[test]
-fn settings_that_containers_would_ignore_are_rejected() {
+pub(super) fn settings_that_containers_would_ignore_are_rejected() {
     assert_backend_rejects("docker", "isolation", "isolation: proxy");
     assert_backend_rejects("docker", "egress", "egress: ['localhost:5432']");
 }

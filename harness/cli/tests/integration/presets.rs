@@ -12,8 +12,7 @@ fn read(system: &str) -> Result<LoadedScenario, ScenarioError> {
     scenario::read("x.yaml", &text)
 }
 
-#[test]
-fn overrides_change_only_their_own_keys() {
+pub(super) fn overrides_change_only_their_own_keys() {
     let mut expected = serde_json::json!(read("").unwrap().scenario);
     let env = expected["system"]["env"].as_object_mut().unwrap();
     env.insert("OPTIONS".to_owned(), "1.10".into()).unwrap();
@@ -23,8 +22,7 @@ fn overrides_change_only_their_own_keys() {
     assert_eq!(serde_json::json!(changed.unwrap().scenario), expected);
 }
 
-#[test]
-fn errors_point_into_the_scenario_file() {
+pub(super) fn errors_point_into_the_scenario_file() {
     for (keys, expected) in [
         ("  nodse: 3\n", "x.yaml:6:3: unknown key `nodse`"),
         ("  stop_timeout: soon\n", "x.yaml:6:17: `soon`"),
@@ -41,8 +39,7 @@ fn errors_point_into_the_scenario_file() {
     assert!(error.to_string().starts_with(expected), "{error}");
 }
 
-#[test]
-fn new_scenario_of_each_preset_says_how_to_install_its_server() {
+pub(super) fn new_scenario_of_each_preset_says_how_to_install_its_server() {
     for preset in Preset::all().iter().filter(|it| it.name != "chat") {
         let bench = Bench::new();
         let run = |args: &[&str]| bench.firedrill(args).env("PATH", bench.path("")).output().unwrap();
@@ -63,8 +60,7 @@ fn new_scenario_of_each_preset_says_how_to_install_its_server() {
     }
 }
 
-#[test]
-fn doctor_names_each_missing_program_until_all_are_installed() {
+pub(super) fn doctor_names_each_missing_program_until_all_are_installed() {
     let bench = Bench::new();
     bench.write(
         "ours.yaml",
@@ -107,8 +103,7 @@ portable:
       steps: [{ at: 1s, freeze: all }]
 ";
 
-#[test]
-fn replay_uses_the_first_timeline_that_fits_the_system() {
+pub(super) fn replay_uses_the_first_timeline_that_fits_the_system() {
     let bench = Bench::new();
     let (outage, system) = (bench.write("scenario.yaml", OUTAGE), bench.path("mine.yaml"));
     for (keys, code, expected) in [
@@ -126,8 +121,7 @@ fn replay_uses_the_first_timeline_that_fits_the_system() {
     assert_output(&output, 4, &["runs only on its own system"]);
 }
 
-#[test]
-fn scenario_as_the_system_keeps_its_presets_budgets_and_says_that_it_loses_its_own() {
+pub(super) fn scenario_as_the_system_keeps_its_presets_budgets_and_says_that_it_loses_its_own() {
     let bench = Bench::new();
     bench.write(
         "base.yaml",
@@ -140,8 +134,7 @@ load: [{ send: { users: 4 }, rate: 20/s }]\nsteps: [{ at: 0s, kill: leader, heal
     assert_output(&bench.output(&run), 6, &["send.p99 <", "its own budgets are not used"]);
 }
 
-#[test]
-fn outages_plan_on_every_preset_that_has_their_mechanism() {
+pub(super) fn outages_plan_on_every_preset_that_has_their_mechanism() {
     let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios/outages");
     let outages = scenario::files(&directory).unwrap().into_iter();
     let outages = outages.map(|path| scenario::load(&path).unwrap());
@@ -173,8 +166,7 @@ fn outages_plan_on_every_preset_that_has_their_mechanism() {
     assert_eq!(refused, [&leaderless[..], &fixed_size].concat());
 }
 
-#[test]
-fn scorecard_shows_failures_and_outages_that_do_not_apply() {
+pub(super) fn scorecard_shows_failures_and_outages_that_do_not_apply() {
     let bench = Bench::new();
     let system = "system: { preset: chat, nodes: 1, zones: [a], shards: 1, replicas: 1, inject_bug: corrupt }
 load: [{ send: { users: 4 }, rate: 20/s }]";
@@ -213,8 +205,7 @@ load: [{ send: { users: 4 }, rate: 20/s }]";
     assert_output(&bench.output(&["run", "outages"]), 2, &["--system"]);
 }
 
-#[test]
-fn preset_file_is_relative_to_the_file_that_names_it() {
+pub(super) fn preset_file_is_relative_to_the_file_that_names_it() {
     let bench = Bench::new();
     let write = |name: &str, text: &str| bench.write(name, text).display().to_string();
     let base = "system: { kind: command, nodes: 1, command: [store], ready: { tcp: client }, client: redis }\n\

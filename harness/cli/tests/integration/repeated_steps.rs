@@ -18,8 +18,7 @@ fn schedule(steps: &str, seed: u64) -> Vec<(String, Option<u64>)> {
     steps.map(|step| (step.id, time(step.at))).collect()
 }
 
-#[test]
-fn repetitions_interleave_with_later_timed_steps() {
+pub(super) fn repetitions_interleave_with_later_timed_steps() {
     let steps = "
   - { at: 1s, every: 2s, times: 3, kill: leader, heal_after: 1s }
   - { at: 4s, restart: { node: n1 } }
@@ -34,8 +33,7 @@ fn repetitions_interleave_with_later_timed_steps() {
     assert_eq!(schedule(steps, 1), expected.map(|(id, at)| (id.to_owned(), at)));
 }
 
-#[test]
-fn jitter_is_bounded_and_follows_the_seed() {
+pub(super) fn jitter_is_bounded_and_follows_the_seed() {
     let steps = "  - { at: 0s, every: 2s, times: 50, jitter: 500ms, kill: leader, heal_after: 1s }";
     let planned = schedule(steps, 1);
     let delays: Vec<u64> = (0..).zip(&planned).map(|(i, (_, at))| at.unwrap() - i * 2000).collect();
@@ -46,8 +44,7 @@ fn jitter_is_bounded_and_follows_the_seed() {
     assert_ne!(schedule(steps, 2), planned);
 }
 
-#[test]
-fn invalid_repetitions_are_rejected_with_a_remedy() {
+pub(super) fn invalid_repetitions_are_rejected_with_a_remedy() {
     for (keys, expected) in [
         ("at: 0s, every: 2s, heal_after: 1s", "needs `at`, `every` and `times`"),
         ("at: 0s, jitter: 2s", "needs `at`, `every` and `times`"),

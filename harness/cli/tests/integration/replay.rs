@@ -13,8 +13,7 @@ fn document(output: &Output) -> Value {
 }
 
 /// Compares the complete JSON documents, excluding no fields.
-#[test]
-fn check_agrees_with_run_and_replay_with_the_plan() {
+pub(super) fn check_agrees_with_run_and_replay_with_the_plan() {
     let bench = Bench::new();
     assert_output(&bench.run(&single_node(), &["--backend=sim"]), 0, &[]);
     let original = bench.json("out/run.json");

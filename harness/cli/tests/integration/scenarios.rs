@@ -75,27 +75,23 @@ fn plan_all(wanted: &str) {
     }
 }
 
-#[test]
-fn every_scenario_plans_in_every_profile() {
+pub(super) fn every_scenario_plans_in_every_profile() {
     plan_all("process");
 }
 
 #[cfg(feature = "docker")]
-#[test]
-fn every_docker_scenario_plans_in_every_profile() {
+pub(super) fn every_docker_scenario_plans_in_every_profile() {
     plan_all("docker");
 }
 
 #[cfg(feature = "kubernetes")]
-#[test]
-fn every_kubernetes_scenario_plans_in_every_profile() {
+pub(super) fn every_kubernetes_scenario_plans_in_every_profile() {
     // Without this line, the crate is not linked and registers no backend.
     use firedrill_kubernetes as _;
     plan_all("kubernetes");
 }
 
-#[test]
-fn scenario_name_matches_file_name() {
+pub(super) fn scenario_name_matches_file_name() {
     let mut names = BTreeSet::new();
     for (path, loaded) in all() {
         let stem = Path::new(&path)
@@ -108,8 +104,7 @@ fn scenario_name_matches_file_name() {
     }
 }
 
-#[test]
-fn schema_accepts_all_scenarios_and_rejects_corrupted_ones() {
+pub(super) fn schema_accepts_all_scenarios_and_rejects_corrupted_ones() {
     let schema = jsonschema::validator_for(&scenario::schema()).expect("the schema is valid");
     for (path, loaded) in all() {
         let mut value: serde_json::Value = serde_saphyr::from_str(&loaded.text).expect("it parsed earlier");
@@ -152,8 +147,7 @@ fn schema_accepts_all_scenarios_and_rejects_corrupted_ones() {
     }
 }
 
-#[test]
-fn generated_files_are_up_to_date() {
+pub(super) fn generated_files_are_up_to_date() {
     let reference = std::process::Command::new(env!("CARGO_BIN_EXE_firedrill"))
         .args(["schema", "--markdown"])
         .output()
@@ -184,8 +178,7 @@ fn is_short(outage: &LoadedScenario) -> bool {
 /// Keeps a story short enough to be read before a run.
 const STORY_LINES_MAX: usize = 5;
 
-#[test]
-fn every_outage_describes_its_incident() {
+pub(super) fn every_outage_describes_its_incident() {
     // Include the mitigations that document a real incident.
     let mitigations = of("mitigations")
         .into_iter()
@@ -214,8 +207,7 @@ fn every_outage_describes_its_incident() {
     }
 }
 
-#[test]
-fn outage_scenarios_limit_generator_lag() {
+pub(super) fn outage_scenarios_limit_generator_lag() {
     for (path, loaded) in of("outages")
         .into_iter()
         .chain(of("mitigations"))
@@ -226,8 +218,7 @@ fn outage_scenarios_limit_generator_lag() {
     }
 }
 
-#[test]
-fn whatsapp_2014_keeps_its_proportions() {
+pub(super) fn whatsapp_2014_keeps_its_proportions() {
     let all = all();
     let loaded = &all["outages/whatsapp-2014-vlan.yaml"];
     let plan = plan::plan(loaded, None, "process").expect("it plans");
@@ -261,8 +252,7 @@ fn whatsapp_2014_keeps_its_proportions() {
     assert!(flap.times >= 5 && flap.off.as_millis() > plan.settle.stable_for.as_millis());
 }
 
-#[test]
-fn negative_scenarios_declare_expected_failure() {
+pub(super) fn negative_scenarios_declare_expected_failure() {
     for (path, loaded) in of("negative") {
         let expect = &loaded.scenario.expect;
         let code = expect.exit.unwrap_or_else(|| panic!("{path} needs `expect.exit`"));
@@ -299,8 +289,7 @@ const EXEMPT_CHECKS: &[(&str, &str)] = &[
     ("coverage", "it checks the run's faults, not the service"),
 ];
 
-#[test]
-fn every_check_has_a_negative_scenario() {
+pub(super) fn every_check_has_a_negative_scenario() {
     let all = all();
     let violated: BTreeSet<&str> = all
         .values()
@@ -322,8 +311,7 @@ fn every_check_has_a_negative_scenario() {
     assert!(known, "an exemption names an unknown check");
 }
 
-#[test]
-fn every_fault_has_a_scenario() {
+pub(super) fn every_fault_has_a_scenario() {
     let used: BTreeSet<&str> = all()
         .values()
         .flat_map(|loaded| &loaded.scenario.steps)
@@ -337,8 +325,7 @@ fn every_fault_has_a_scenario() {
     assert!(unused.is_empty(), "no scenario uses {unused:?}");
 }
 
-#[test]
-fn every_operation_has_a_migration_scenario() {
+pub(super) fn every_operation_has_a_migration_scenario() {
     let scenarios = ["chat/migration", "systems", "kubernetes"].map(of);
     let steps = scenarios
         .iter()
@@ -357,8 +344,7 @@ fn every_operation_has_a_migration_scenario() {
     );
 }
 
-#[test]
-fn scenario_of_the_tutorial_passes() {
+pub(super) fn scenario_of_the_tutorial_passes() {
     let tutorial = std::fs::read_to_string(root().join("docs/tutorial.md")).unwrap();
     let (_, rest) = tutorial.split_once("```yaml\n").unwrap();
     let (yaml, _) = rest.split_once("```").unwrap();
@@ -366,8 +352,7 @@ fn scenario_of_the_tutorial_passes() {
     crate::common::assert_output(&output, 0, &["freeze"]);
 }
 
-#[test]
-fn run_that_ends_before_an_expiry_warns() {
+pub(super) fn run_that_ends_before_an_expiry_warns() {
     let yaml = crate::common::single_node().replace(
         "load:\n",
         "load:\n  - { story: { users: 2, devices: 1 }, rate: 30/s }\n",
