@@ -64,8 +64,8 @@ drivers() { cargo "$1" --locked --manifest-path drivers/Cargo.toml --target-dir 
 # The options of Cargo that add the Docker and Kubernetes backends, and the members that need them.
 everything=(--workspace --all-features)
 
-# list_tests [OPTION]...: prints each test's name, after the number of tests with that name.
-list_tests() { cargo test --quiet --tests "$@" -- --list | sed -n 's/: test$//p' | sort | uniq -c | sed 's/^ *//' | sort; }
+# list_tests [OPTION]...: prints the name of each test that is not a unit test, after the number of tests with that name.
+list_tests() { cargo test --quiet --test '*' "$@" -- --list | sed -n 's/: test$//p' | sort | uniq -c | sed 's/^ *//' | sort; }
 
 # when_idle COMMAND... &: runs it in the background, on processor time that nothing else wants.
 when_idle() {

@@ -74,6 +74,8 @@ fn untimed_tests() -> Vec<UntimedTest> {
     add!(scenarios: every_docker_scenario_plans_in_every_profile);
     #[cfg(feature = "kubernetes")]
     add!(scenarios: every_kubernetes_scenario_plans_in_every_profile);
+    #[cfg(all(feature = "docker", feature = "kubernetes"))]
+    add!(scenarios: generated_reference_lists_every_backend);
     add!(presets:
         overrides_change_only_their_own_keys,
         errors_point_into_the_scenario_file,

@@ -1,18 +1,22 @@
 //! Checks the bundled scenarios and the files generated from the scenario format.
 //!
-//! To update generated files: `UPDATE_GENERATED=1 cargo test --test integration scenarios::`.
+//! To update generated files: `UPDATE_GENERATED=1 cargo test --test integration generated`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
+    sync::Mutex,
 };
 
 use firedrill::{
+    base::lock,
     check, fault,
     plan::{self, PlanError},
     scenario::{self, LoadedScenario},
 };
 use firedrill_chat::system::MessagingEntry;
+
+use crate::common::{Bench, assert_output};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -147,27 +151,48 @@ pub(super) fn schema_accepts_all_scenarios_and_rejects_corrupted_ones() {
     }
 }
 
-pub(super) fn generated_files_are_up_to_date() {
-    let reference = std::process::Command::new(env!("CARGO_BIN_EXE_firedrill"))
-        .args(["schema", "--markdown"])
-        .output()
-        .expect("the command runs");
-    assert!(reference.status.success());
-    let reference = String::from_utf8(reference.stdout).expect("it writes UTF-8");
-    for (path, text) in [
-        ("scenarios/scenario.schema.json", scenario::schema_text()),
-        ("docs/scenarios.md", reference),
-    ] {
-        let file = root().join(path);
-        if std::env::var_os("UPDATE_GENERATED").is_some() {
-            std::fs::write(&file, &text).expect("the repository can be written");
-        }
-        let committed = std::fs::read_to_string(&file).unwrap_or_default();
-        assert!(
-            committed == text,
-            "{path} is out of date; run UPDATE_GENERATED=1 cargo test --test integration scenarios::"
-        );
+const REFERENCE: &str = "docs/scenarios.md";
+
+/// Held by the tests that may rewrite the reference.
+static REFERENCE_LOCK: Mutex<()> = Mutex::new(());
+
+/// Returns the reference as this build generates it.
+fn generated_reference() -> String {
+    let output = Bench::new().output(&["schema", "--markdown"]);
+    assert_output(&output, 0, &[]);
+    String::from_utf8(output.stdout).expect("it writes UTF-8")
+}
+
+/// Asserts that the file at `path` holds `text`. `features` are those of the command that updates the file.
+fn assert_generated(path: &str, text: &str, features: &str) {
+    let file = root().join(path);
+    if std::env::var_os("UPDATE_GENERATED").is_some() {
+        std::fs::write(&file, text).expect("the repository can be written");
     }
+    let committed = std::fs::read_to_string(&file).unwrap_or_default();
+    assert!(
+        committed == text,
+        "{path} is out of date; run UPDATE_GENERATED=1 cargo test{features} --test integration generated"
+    );
+}
+
+pub(super) fn generated_files_are_up_to_date() {
+    assert_generated("scenarios/scenario.schema.json", &scenario::schema_text(), "");
+    let _guard = lock(&REFERENCE_LOCK);
+    // This build may lack backends, so the reference keeps its table of them.
+    let backends = |text: &str| {
+        let section = text.split("\n## ").find(|it| it.starts_with("Backends\n"));
+        section.expect("the reference lists the backends").to_owned()
+    };
+    let (generated, committed) = (generated_reference(), std::fs::read_to_string(root().join(REFERENCE)));
+    let expected = generated.replace(&backends(&generated), &backends(&committed.unwrap()));
+    assert_generated(REFERENCE, &expected, "");
+}
+
+#[cfg(all(feature = "docker", feature = "kubernetes"))]
+pub(super) fn generated_reference_lists_every_backend() {
+    let _guard = lock(&REFERENCE_LOCK);
+    assert_generated(REFERENCE, &generated_reference(), " --all-features");
 }
 
 /// Returns whether an outage fits on a screen. It then models a mechanism on a preset, and not a service to scale.
@@ -348,8 +373,8 @@ pub(super) fn scenario_of_the_tutorial_passes() {
     let tutorial = std::fs::read_to_string(root().join("docs/tutorial.md")).unwrap();
     let (_, rest) = tutorial.split_once("```yaml\n").unwrap();
     let (yaml, _) = rest.split_once("```").unwrap();
-    let output = crate::common::Bench::new().run(yaml, &["--backend", "sim"]);
-    crate::common::assert_output(&output, 0, &["freeze"]);
+    let output = Bench::new().run(yaml, &["--backend", "sim"]);
+    assert_output(&output, 0, &["freeze"]);
 }
 
 pub(super) fn run_that_ends_before_an_expiry_warns() {
@@ -357,6 +382,6 @@ pub(super) fn run_that_ends_before_an_expiry_warns() {
         "load:\n",
         "load:\n  - { story: { users: 2, devices: 1 }, rate: 30/s }\n",
     );
-    let output = crate::common::Bench::new().run(&yaml, &["--backend", "sim"]);
-    crate::common::assert_output(&output, 0, &["`late-expiry` did not see the last ones expire"]);
+    let output = Bench::new().run(&yaml, &["--backend", "sim"]);
+    assert_output(&output, 0, &["`late-expiry` did not see the last ones expire"]);
 }
