@@ -89,7 +89,8 @@ impl Baseline {
         !sample.ok || (latency > self.p99.min(self.p99_max) && latency > self.normal_latency())
     }
 
-    /// Returns whether the operation is bad only because of the harness's own lag, which says nothing about the system.
+    /// Returns whether the harness's own lag is enough to explain why the operation is bad. Such an operation proves no
+    /// outage. If it was also [held](Self::is_held), it does not rule one out either.
     #[must_use]
     pub fn is_harness_lag(&self, sample: &Sample<'_>) -> bool {
         self.is_bad(sample) && sample.ok && sample.latency().saturating_sub(sample.lag) <= self.p99_max

@@ -130,6 +130,16 @@ impl Measurement {
         }
     }
 
+    /// Returns the measurement with an upper limit that also covers `worst`. It is unresolved if `worst` has no limit.
+    #[must_use]
+    pub(crate) fn up_to(self, worst: Self) -> Self {
+        match (self.high(), worst.high(), worst) {
+            (Some(own), Some(limit), _) if limit > own => self.including(limit),
+            (Some(_), _, Self::Never | Self::Unresolved) => Self::Unresolved,
+            _ => self,
+        }
+    }
+
     /// Orders times from best to worst: not measured, values, unresolved, never.
     #[must_use]
     pub const fn rank(&self) -> f64 {

@@ -293,10 +293,11 @@ impl<'a> PrefixSums<'a> {
     fn release(&self, outage: &mut Outage, limit: Nanos) {
         let Some(mut to) = outage.to else { return };
         let (end, allowed) = (self.index(to), self.baseline.p99_max);
-        let last = (self.index(outage.from)..end)
-            .rev()
-            .filter(|index| self.service_bad[*index]);
-        let last = last.map(|index| &self.samples[index]);
+        let last = (self.index(outage.from)..end).rev().filter(|index| self.bad[*index]);
+        // A late send does not matter here. The response still shows until when the service held the operation.
+        let last = last
+            .map(|index| &self.samples[index])
+            .filter(|s| self.baseline.is_held(s));
         let last = last.take_while(|s| s.intended.plus(allowed.max(WINDOW)) >= to);
         let done = |s: &Sample<'_>| s.done.min(limit);
         // When a retried operation succeeds depends on its back-off.

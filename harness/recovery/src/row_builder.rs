@@ -139,13 +139,87 @@ struct OutageSlice {
     /// The bound of the outage's own start, before clipping to the fault's effect.
     edge_bound: u64,
     to_bound: u64,
-    /// Whether its operations were slow only because the harness was late.
+    /// Whether the harness's lag is enough to explain all its bad operations.
     is_harness_lag: bool,
 }
 
+/// Raises the upper limits of the metrics that depend on outages to those in `worst`.
+fn raise_upper_limits(row: &mut Row, worst: &Row) {
+    for (own, worst) in [
+        (&mut row.time_to_first_success_ms, worst.time_to_first_success_ms),
+        (&mut row.time_to_recover_ms, worst.time_to_recover_ms),
+        (
+            &mut row.time_to_first_success_after_heal_ms,
+            worst.time_to_first_success_after_heal_ms,
+        ),
+        (
+            &mut row.time_to_recover_after_heal_ms,
+            worst.time_to_recover_after_heal_ms,
+        ),
+        (&mut row.time_to_full_recovery_ms, worst.time_to_full_recovery_ms),
+        (&mut row.downtime_ms, worst.downtime_ms),
+        (&mut row.relapses, worst.relapses),
+        (&mut row.lost_user_seconds, worst.lost_user_seconds),
+    ] {
+        *own = own.up_to(worst);
+    }
+    for (ratio, own) in &mut row.time_to_recover_at_ms {
+        *own = own.up_to(worst.time_to_recover_at_ms[ratio]);
+    }
+    // "No impact" has no interval that could be widened.
+    if row.time_to_impact_ms == Measurement::None {
+        row.time_to_impact_ms = worst.time_to_impact_ms;
+    }
+}
+
+/// Who is blamed for an operation that exceeded the latency limit only together with the harness's lag.
+///
+/// For example, with a limit of 1 s, an operation is sent 300 ms late and then waits for 900 ms. Sent on time, it might
+/// have waited for the same 900 ms, or for all 1,200 ms. Only the second would be an outage.
+#[derive(Clone, Copy, PartialEq)]
+enum Blame {
+    Harness,
+    System,
+}
+
 impl RowBuilder<'_> {
+    /// Returns the episode's row. Its values blame the harness, and their upper limits blame the system. See [`Blame`].
     pub(crate) fn row(&self, episode: &Episode, shared: &SharedMetrics, worst_gap: Measurement) -> Row {
-        let slices = self.outages.as_ref().map(|outages| self.slices(episode, outages));
+        let mut row = self.row_with(Blame::Harness, episode, shared, worst_gap);
+        if self.has_harness_lag(episode) {
+            raise_upper_limits(&mut row, &self.row_with(Blame::System, episode, shared, worst_gap));
+        }
+        row.bounds = [
+            ("lost_user_seconds", &row.lost_user_seconds),
+            ("goodput", &row.goodput),
+            ("amplification", &row.amplification),
+            ("second_dip", &row.second_dip),
+        ]
+        .into_iter()
+        .filter_map(|(name, measurement)| Some((name.to_owned(), measurement.bound()?)))
+        .collect();
+        row
+    }
+
+    /// Returns whether an outage during the episode has an operation that the harness's lag may have made bad.
+    fn has_harness_lag(&self, episode: &Episode) -> bool {
+        let outages = self.outages.iter().flatten().map(|(outage, _)| outage);
+        let during = outages.filter(|it| it.from < episode.horizon && it.to.is_none_or(|to| to > episode.effective));
+        let mut inside = during.flat_map(|it| self.inside(it));
+        self.baseline
+            .is_some_and(|baseline| inside.any(|s| baseline.is_harness_lag(s)))
+    }
+
+    /// Returns the operations that were scheduled during `outage`.
+    fn inside(&self, outage: &Outage) -> &[Sample<'_>] {
+        self.between(outage.from, outage.end(Nanos(u64::MAX)))
+    }
+
+    fn row_with(&self, blame: Blame, episode: &Episode, shared: &SharedMetrics, worst_gap: Measurement) -> Row {
+        let slices = self
+            .outages
+            .as_ref()
+            .map(|outages| self.slices(blame, episode, outages));
         let resolved = self.resolved(episode);
         let impact = self.impact(episode, slices.as_deref(), resolved);
         let heal = episode.heal();
@@ -155,7 +229,7 @@ impl RowBuilder<'_> {
             (Some(slices), true) => self.steady(episode, slices, origin),
             _ => Measurement::Unresolved,
         };
-        let first_ok = self.first_ok(episode, slices.as_deref().unwrap_or_default(), &impact);
+        let first_ok = self.first_ok(blame, episode, slices.as_deref().unwrap_or_default(), &impact);
         let first_ok_after_heal = self.first_ok_after_heal(episode, heal, &impact);
         let mut row = Row {
             fault: episode.fault.clone(),
@@ -196,7 +270,7 @@ impl RowBuilder<'_> {
             bounds_ms: BTreeMap::new(),
             intervals_ms: BTreeMap::new(),
             bounds: BTreeMap::new(),
-            time_to_recover_at_ms: self.steady_at(episode),
+            time_to_recover_at_ms: self.steady_at(blame, episode),
             client_gap_ms: client_gaps(episode, &self.index, self.context.harness_lag),
         };
         // Only deliveries have a backlog, so full recovery is reported for that class.
@@ -207,15 +281,6 @@ impl RowBuilder<'_> {
                 row.drained_after_heal_ms,
             ]);
         }
-        row.bounds = [
-            ("lost_user_seconds", &row.lost_user_seconds),
-            ("goodput", &row.goodput),
-            ("amplification", &row.amplification),
-            ("second_dip", &row.second_dip),
-        ]
-        .into_iter()
-        .filter_map(|(name, measurement)| Some((name.to_owned(), measurement.bound()?)))
-        .collect();
         row
     }
 
@@ -321,6 +386,9 @@ impl RowBuilder<'_> {
     /// Returns the part of `slice`, up to `to`, that was certainly an outage. It spans the operations that the system
     /// harmed, unless some also fail without a fault.
     fn certain(&self, slice: &OutageSlice, to: Nanos) -> (Nanos, Nanos) {
+        if slice.is_harness_lag {
+            return (slice.from, slice.from);
+        }
         let [early, late] = [slice.from_bound, slice.to_bound].map(Duration::from_nanos);
         let (mut from, mut until) = (slice.from.plus(early), slice.to.unwrap_or(to).minus(late).min(to));
         let Some(baseline) = self.baseline else {
@@ -368,15 +436,23 @@ impl RowBuilder<'_> {
     }
 
     /// Returns the outages that the episode is responsible for, clipped to start at its effect.
-    fn slices(&self, episode: &Episode, outages: &[(Outage, Option<Nanos>)]) -> Vec<OutageSlice> {
+    fn slices(&self, blame: Blame, episode: &Episode, outages: &[(Outage, Option<Nanos>)]) -> Vec<OutageSlice> {
         let mut slices = Vec::new();
         for (outage, onset) in outages {
             let end = outage.end(Nanos(u64::MAX));
             if outage.from >= episode.horizon || end <= episode.effective {
                 continue;
             }
+            let onset_of_held = || {
+                let baseline = self.baseline.filter(|_| blame == Blame::System)?;
+                let held = self
+                    .inside(outage)
+                    .iter()
+                    .filter(|s| baseline.is_bad(s) && baseline.is_held(s));
+                held.map(|s| baseline.onset(s)).min()
+            };
             // Operations in flight when a fault starts were intended before it, so the onset decides.
-            let own = match *onset {
+            let own = match onset.or_else(onset_of_held) {
                 Some(onset) => !episode.superseded(onset) && !episode.caused_by_later(onset, end),
                 // Only the harness was late. That can hide a fault's first effect, but is not a relapse.
                 None => self
@@ -406,7 +482,7 @@ impl RowBuilder<'_> {
     }
 
     /// Returns the time from the effect to the success that ends the fault's interruption of service.
-    fn first_ok(&self, episode: &Episode, slices: &[OutageSlice], impact: &Measurement) -> Measurement {
+    fn first_ok(&self, blame: Blame, episode: &Episode, slices: &[OutageSlice], impact: &Measurement) -> Measurement {
         let Some(baseline) = self.baseline.filter(|_| *impact != Measurement::Unresolved) else {
             return Measurement::Unresolved;
         };
@@ -434,7 +510,8 @@ impl RowBuilder<'_> {
             good_in_a_row = if baseline.is_bad(sample) { 0 } else { good_in_a_row + 1 };
             recovered |= good_in_a_row >= OPERATIONS_MIN;
             // A stall of the harness must not take the place of the interruption that follows it.
-            if !baseline.is_bad(sample) || baseline.is_harness_lag(sample) || !harmed(sample) {
+            let is_excused = blame == Blame::Harness && baseline.is_harness_lag(sample);
+            if !baseline.is_bad(sample) || is_excused || !harmed(sample) {
                 continue;
             }
             let from = sample.intended.max(episode.effective);
@@ -611,14 +688,14 @@ impl RowBuilder<'_> {
 
     /// Returns `time_to_recover` for other success ratios. A ratio is unresolved if a window has too few operations to measure
     /// it.
-    fn steady_at(&self, episode: &Episode) -> BTreeMap<String, Measurement> {
+    fn steady_at(&self, blame: Blame, episode: &Episode) -> BTreeMap<String, Measurement> {
         let stable_for = self.history.stable_for();
         let window = count_between(self.samples, episode.effective, episode.effective.plus(stable_for));
         let time_at = |ratio: f64, found: &[(Outage, Option<Nanos>)]| {
             if count(window) + 0.5 < 1.0 / (1.0 - ratio) {
                 return Measurement::Unresolved;
             }
-            self.steady(episode, &self.slices(episode, found), episode.effective)
+            self.steady(episode, &self.slices(blame, episode, found), episode.effective)
         };
         let each = self.outages_by_threshold.iter();
         each.map(|(name, ratio, found)| ((*name).to_owned(), time_at(*ratio, found)))

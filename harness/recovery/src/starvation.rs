@@ -440,10 +440,7 @@ impl<'a> OneSeries<'a, '_> {
 
     fn outages(&self, runs: Vec<(Range<usize>, Evidence)>) -> impl Iterator<Item = Outage> {
         let improbable = runs.into_iter().filter(|(run, evidence)| {
-            *evidence == Evidence::Interruption
-                && run
-                    .clone()
-                    .any(|position| !self.baseline.is_harness_lag(self.at(position)))
+            *evidence == Evidence::Interruption && run.clone().any(|position| self.baseline.is_held(self.at(position)))
         });
         improbable.map(|(run, _)| {
             let (first, last) = (self.at(run.start), self.at(run.end - 1));

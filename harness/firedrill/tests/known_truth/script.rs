@@ -73,6 +73,8 @@ pub(crate) struct Fault {
     pub(crate) election: Option<Election>,
     /// When the harness stalls, since the injection, and for how long. The stall delays its sends and timestamps.
     pub(crate) stall: Option<(f64, f64)>,
+    /// Whether the stall delays every operation that exceeds the latency limit, so that none of them proves the outage.
+    is_masked: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -290,13 +292,15 @@ impl Script {
             windows,
             election: None,
             stall: None,
+            is_masked: false,
         }
     }
 
     /// Returns the script for the second run of this seed, unless [`Self::stricter`] gives it.
     ///
     /// The system has replicas that elect a new leader after each fault, or its faults are three short bursts. For every
-    /// second such seed, the harness also stalls near the start or the end of each outage.
+    /// second such seed, the harness also stalls near the start or the end of each outage. Some of those stalls mask the
+    /// last outage.
     pub(crate) fn variant(&self) -> Self {
         let (mut variant, rng) = (self.clone(), &mut ChaCha8Rng::seed_from_u64(!self.seed));
         if self.seed.is_multiple_of(5) {
@@ -310,6 +314,7 @@ impl Script {
                 windows: vec![(0.0, on)],
                 election: None,
                 stall: None,
+                is_masked: false,
             };
             variant.faults = (0..3).map(burst).collect();
             (variant.rate, variant.probe) = (between(rng, 80, 250), Some(50.0));
@@ -331,6 +336,13 @@ impl Script {
                 let edge = pick(rng, &[fault.windows[0].0, fault.end()]);
                 fault.stall = Some(((edge - between(rng, 0, 150)).max(1.0), between(rng, 20, 200)));
             }
+        }
+        if self.seed % 12 == 5 && variant.has_replicas() && self.p99.is_some() && !self.poisson {
+            let (begin, excess) = (pick(rng, &[1.0, 700.0]), between(rng, 150, 250));
+            let (last, end) = (variant.faults.last_mut().unwrap(), begin + self.limit() + excess);
+            (last.effect, last.scope, last.on_delivery) = (Effect::Hold, Scope::All, false);
+            (last.windows, last.lasts) = (vec![(begin, end)], end);
+            (last.stall, last.is_masked) = (Some((begin, excess + between(rng, 10, 50))), true);
         }
         variant
     }
@@ -486,7 +498,7 @@ expect:
             };
             // A stall could have hidden an effect of this fault, which would move the run's recovery this far.
             let doubt = match self.faults[index].stall {
-                Some(_) if it.high == 0.0 => log.injected[index] - log.injected[0],
+                Some(_) if it.high == 0.0 || self.faults[index].is_masked => log.injected[index] - log.injected[0],
                 _ => 0.0,
             };
             Truth {
@@ -509,6 +521,15 @@ expect:
     }
 
     fn truth_of(&self, log: &Log, class: &str, index: usize, metric: &str) -> Option<Truth> {
+        let mut truth = self.truth_if_proven(log, class, index, metric)?;
+        // Nothing proves a masked outage, so its interval may reach down to zero. It may also be a relapse of the run.
+        if self.faults[index].is_masked {
+            truth.width_max += truth.high.max(1.0);
+        }
+        Some(truth)
+    }
+
+    fn truth_if_proven(&self, log: &Log, class: &str, index: usize, metric: &str) -> Option<Truth> {
         let (fault, injected) = (&self.faults[index], log.injected[index]);
         // A stall can delay the heal.
         let lasts = log.healed[index] - injected;

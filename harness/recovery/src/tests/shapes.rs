@@ -1,6 +1,6 @@
 //! Calibration with several faults, relapses and late backlogs. All times are in milliseconds.
 
-use firedrill_core::history::{Class, Outcome, Subject};
+use firedrill_core::history::{Class, Outcome, Subject, synthetic};
 
 use super::*;
 
@@ -132,6 +132,40 @@ fn flap_has_one_row_for_all_its_bursts() {
         ("send.relapses", 2.0),
     ] {
         expect(&rows, "1-flap", metric, truth);
+    }
+}
+
+/// The service holds operations for 1,200 ms, but the harness sends those of the first 300 ms late. So none of them
+/// waits for longer than the latency limit of 1 s after it was sent.
+#[test]
+fn stall_of_the_harness_does_not_hide_an_outage_that_outlasts_it() {
+    // The outage starts with the fault, after the fault, and as a relapse.
+    for (refused, from) in [(&[][..], 5000), (&[], 7000), (&[(5000, 5500)], 9000)] {
+        let mut events = run(&[(5000, 8000)], refused);
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && (at(from)..at(from + 1200)).contains(&op.intended)
+            {
+                (op.sent, op.done) = (op.sent.max(at(from + 300)), at(from + 1202));
+            }
+        }
+        events.sort_by_key(Event::at);
+        let mut script = Script::default();
+        script.plan.steady_state.require = synthetic::exprs(&["send.success >= 99.9%", "send.p99 < 1s"]);
+        let rows = rows(&History::new(script.header(), events));
+        let row = row(&rows, "1-kill", "send", "all");
+        let (ended, relapses) = ((from + 1200 - 5000) as f64, refused.len() as f64);
+        for (metric, truth) in [
+            ("time_to_recover", ended),
+            ("time_to_first_success", if refused.is_empty() { ended } else { 500.0 }),
+            ("downtime", 1200.0 + 500.0 * relapses),
+            ("relapses", relapses),
+        ] {
+            let measured = row.metric(metric).unwrap();
+            let (low, high) = (measured.low().unwrap(), measured.high().unwrap());
+            let is_covered = low <= truth && truth <= high && high <= truth + 1000.0;
+            assert!(is_covered, "from {from}: {metric} is {truth}, not {measured:?}");
+        }
     }
 }
 
