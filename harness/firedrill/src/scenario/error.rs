@@ -176,6 +176,7 @@ fn collect(
         YamlError::SerdeInvalidValue {
             unexpected, expected, ..
         } => (format!("invalid value: {unexpected}"), Some(format!("use {expected}"))),
+        YamlError::NullIntoString { .. } => split_remedy("the value is missing; write text after the key"),
         YamlError::Message { msg, .. } | YamlError::SerdeVariantId { msg, .. } => split_remedy(msg),
         YamlError::Budget { .. }
         | YamlError::AliasReplayLimitExceeded { .. }
@@ -256,5 +257,11 @@ error: unknown key `nmae`
   = help: did you mean `name`?
 ";
         assert_eq!(error.render(false), expected);
+    }
+
+    #[test]
+    fn key_without_a_value_names_no_rust_type() {
+        let error = crate::scenario::read("x.yaml", "version: 2\nname:\n").unwrap_err();
+        assert_eq!(error.problems[0].message, "the value is missing");
     }
 }
