@@ -35,7 +35,7 @@ pub const CONTAINERS_MISSING: Option<&str> = match cfg!(feature = "docker") {
     true => None,
     false => Some(
         "this build has no container backends; enable the feature `docker`, as in \
-         `cargo install --locked --path harness/cli --features docker`",
+         `cargo install --locked --profile dist --path harness/cli --features docker`",
     ),
 };
 

@@ -256,7 +256,7 @@ fn docker() -> Check {
     let (found, remedy) = match backend::find("docker").map(|backend| (backend.missing)(&[])) {
         None => (
             Err("this build has no docker backend".to_owned()),
-            "for `--backend docker`, run `cargo install --locked --path harness/cli --features docker`",
+            "for `--backend docker`, run `cargo install --locked --profile dist --path harness/cli --features docker`",
         ),
         Some(Some(why)) => (Err(why), ""),
         Some(None) => (

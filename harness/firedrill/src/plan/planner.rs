@@ -26,7 +26,7 @@ use crate::scenario::{LoadEntry, LoadKind, LoadedScenario, Scenario, Schedule, S
 const TIMEOUT_MS: u64 = 2000;
 const LIST: &str = "see `firedrill list backends`";
 const KUBERNETES_MISSING: &str = "this build has no Kubernetes backend; enable the feature `kubernetes`, as in \
-     `cargo install --locked --path harness/cli --features kubernetes`";
+     `cargo install --locked --profile dist --path harness/cli --features kubernetes`";
 /// Default limit on operations in flight.
 const IN_FLIGHT_MAX: u32 = 20_000;
 

@@ -65,7 +65,7 @@ pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
     }
     let remedy = match program.as_str() {
         "firedrill-driver" => {
-            "it comes with firedrill's packages; in its repository, run `cargo install --locked --path drivers`"
+            "it comes with firedrill's packages; in its repository, run `cargo install --locked --profile dist --path drivers`"
         }
         "firedrill-driver-mongodb" => "run `firedrill-install ~/servers mongodb`, and add ~/servers/bin to PATH",
         _ => "install it, or give its path",
