@@ -28,6 +28,8 @@ pub struct Baseline {
     pub p99: Duration,
     /// The number of operations in the steady phase.
     pub operations: usize,
+    /// The number of good operations that were scheduled before the steady phase and completed in it.
+    pub carried_over: usize,
 }
 
 /// The outcomes of the steady phase.
@@ -36,6 +38,8 @@ pub(crate) struct SteadySamples {
     operations: usize,
     /// Those of the successes.
     latencies: Quantiles,
+    /// The latencies of the successes that were in flight when the phase began.
+    pub(crate) carried_over: Vec<Duration>,
 }
 
 impl SteadySamples {
@@ -60,12 +64,15 @@ impl SteadySamples {
         let inherited = writes
             .filter_map(|it| self::configured(history, system, it, group).0)
             .reduce(f64::min);
+        let p99_max = configured.1.unwrap_or_else(|| default_limit(p99)) + history.latency_margin;
         Some(Baseline {
             success_min: configured.0.or(inherited).unwrap_or_else(|| success.min(SUCCESS_MIN)),
-            p99_max: configured.1.unwrap_or_else(|| default_limit(p99)) + history.latency_margin,
+            p99_max,
             success,
             p99: p99 + history.latency_margin,
             operations: self.operations,
+            // Slower ones are a backlog of the warm-up.
+            carried_over: self.carried_over.iter().filter(|it| **it <= p99_max).count(),
         })
     }
 }

@@ -61,6 +61,8 @@ pub(crate) fn collect<'a>(sampler: &Sampler<'a>, episodes: &[Episode], subsets: 
             let (samples, usual) = &mut normal[index];
             if steady.contains(&sample.intended) && load.contains(&sample.intended) {
                 samples.add(sample);
+            } else if sample.ok && steady.contains(&sample.done) {
+                samples.carried_over.push(sample.latency());
             }
             if let Some(usual) = usual {
                 usual.add(sample);

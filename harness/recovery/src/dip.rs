@@ -79,6 +79,7 @@ mod tests {
             success: 1.0,
             p99: Duration::from_millis(5),
             operations: 1000,
+            carried_over: 0,
         }
     }
 

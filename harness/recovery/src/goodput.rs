@@ -16,8 +16,15 @@ const SUCCESSES_MIN: usize = 20;
 const WINDOW_MIN_S: f64 = 1.0;
 
 /// Returns successes per second from the fault's effect to its heal, divided by the rate in the steady phase.
+///
+/// `samples` start with the steady phase, so they lack the `carried_over` successes that were in flight at its start.
 #[must_use]
-pub(crate) fn goodput(history: &History, episode: &Episode, samples: &SampleIndex<'_>) -> Measurement {
+pub(crate) fn goodput(
+    history: &History,
+    episode: &Episode,
+    samples: &SampleIndex<'_>,
+    carried_over: usize,
+) -> Measurement {
     let Some(steady) = history.phases.window(Phase::Steady, history.ended) else {
         return Measurement::Unresolved;
     };
@@ -25,10 +32,15 @@ pub(crate) fn goodput(history: &History, episode: &Episode, samples: &SampleInde
         episode.effective,
         episode.healed.unwrap_or(episode.horizon).min(episode.horizon),
     );
-    goodput_ratio(samples, steady, during)
+    goodput_ratio(samples, carried_over, steady, during)
 }
 
-fn goodput_ratio(samples: &SampleIndex<'_>, steady: (Nanos, Nanos), during: (Nanos, Nanos)) -> Measurement {
+fn goodput_ratio(
+    samples: &SampleIndex<'_>,
+    carried_over: usize,
+    steady: (Nanos, Nanos),
+    during: (Nanos, Nanos),
+) -> Measurement {
     let seconds = |(from, to): (Nanos, Nanos)| to.since(from).as_secs_f64();
     if seconds(steady) < WINDOW_MIN_S || seconds(during) < WINDOW_MIN_S {
         return Measurement::Unresolved;
@@ -39,7 +51,7 @@ fn goodput_ratio(samples: &SampleIndex<'_>, steady: (Nanos, Nanos), during: (Nan
         let kept = samples.successes_from(from).len() - samples.successes_from(to).len();
         kept + dropped_before(to) - dropped_before(from)
     };
-    let (before, during_fault) = (successes_in(steady), successes_in(during));
+    let (before, during_fault) = (carried_over + successes_in(steady), successes_in(during));
     if before < SUCCESSES_MIN {
         return Measurement::Unresolved;
     }
@@ -80,7 +92,7 @@ mod tests {
         let mut all = samples(0, 5000, 1, 1);
         all.extend(samples(5000, 15_000, 2, 1));
         assert_near(
-            goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(15_000))),
+            goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(15_000))),
             0.5,
         );
     }
@@ -90,7 +102,7 @@ mod tests {
         let mut all = samples(0, 5000, 1, 1);
         all.extend(samples(5000, 10_000, 1, 6000));
         assert_near(
-            goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(10_000))),
+            goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(10_000))),
             0.0,
         );
     }
@@ -98,7 +110,7 @@ mod tests {
     #[test]
     fn harness_lag_across_edge_widens_bound() {
         let mut all = samples(0, 15_000, 1, 1);
-        let on_time = goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(10_000)));
+        let on_time = goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(10_000)));
         for sample in all
             .iter_mut()
             .filter(|s| s.intended >= at(9900) && s.intended < at(10_100))
@@ -106,7 +118,7 @@ mod tests {
             sample.lag = at(10_100).since(sample.intended);
             sample.done = at(10_101);
         }
-        let late = goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(10_000)));
+        let late = goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(10_000)));
         // Ten of 500 successes crossed the edge.
         assert!((late.value().unwrap() - 0.98).abs() < 1e-9, "{late:?}");
         assert!((late.value().unwrap() - 1.0).abs() <= late.bound().unwrap(), "{late:?}");
@@ -117,11 +129,16 @@ mod tests {
     fn unresolved_with_too_little_data() {
         let all = samples(0, 5000, 1, 1);
         assert_eq!(
-            goodput_ratio(&SampleIndex::new(&all), (at(0), at(5000)), (at(5000), at(5900))),
+            goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(5900))),
             Measurement::Unresolved
         );
         assert_eq!(
-            goodput_ratio(&SampleIndex::new(&all[..10]), (at(0), at(5000)), (at(5000), at(9000))),
+            goodput_ratio(
+                &SampleIndex::new(&all[..10]),
+                0,
+                (at(0), at(5000)),
+                (at(5000), at(9000))
+            ),
             Measurement::Unresolved
         );
     }

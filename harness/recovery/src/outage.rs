@@ -265,7 +265,11 @@ impl<'a> PrefixSums<'a> {
             Duration::ZERO
         };
         let lag = self.samples[first..=last].iter().map(|s| s.lag).max();
-        Nanos::from_duration(unseen.max(distance(first)).max(distance(last)) + latency + lag.unwrap_or_default()).0
+        let nearby = unseen.max(distance(first)).max(distance(last)) + lag.unwrap_or_default();
+        // An operation after the end shows that the service was back when it was sent, not when it was scheduled.
+        let witnesses = (edge..=outside.min(self.samples.len() - 1)).take_while(|index| distance(*index) <= unseen);
+        let sent = witnesses.map(|index| distance(index) + self.samples[index].lag).max();
+        Nanos::from_duration(nearby.max(sent.unwrap_or_default()) + latency).0
     }
 
     /// Returns the error bounds of the start and the end of the outage `within`.
@@ -631,6 +635,7 @@ mod tests {
             success: 1.0,
             p99: Duration::from_millis(5),
             operations: 1000,
+            carried_over: 0,
         }
     }
 

@@ -229,7 +229,7 @@ fn aggregate(parts: &BTreeMap<&str, Vec<usize>>, row: &Row, rows: &[Row]) -> Row
         row.detect_ms = longest(|part| part.detect_ms);
         row.failover_ms = longest(|part| part.failover_ms);
         row.time_to_first_success_ms = longest(|part| part.time_to_first_success_ms);
-        if let Some(first) = parts.iter().find(|part| part.time_to_impact_ms.value().is_some()) {
+        if let Some(first) = parts.iter().find(|part| part.time_to_impact_ms != Measurement::None) {
             row.time_to_impact_ms = first.time_to_impact_ms;
         }
     }

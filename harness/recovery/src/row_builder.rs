@@ -166,10 +166,6 @@ fn raise_upper_limits(row: &mut Row, worst: &Row) {
     for (ratio, own) in &mut row.time_to_recover_at_ms {
         *own = own.up_to(worst.time_to_recover_at_ms[ratio]);
     }
-    // "No impact" has no interval that could be widened.
-    if row.time_to_impact_ms == Measurement::None {
-        row.time_to_impact_ms = worst.time_to_impact_ms;
-    }
 }
 
 /// Who is blamed for an operation that exceeded the latency limit only together with the harness's lag.
@@ -187,7 +183,9 @@ impl RowBuilder<'_> {
     pub(crate) fn row(&self, episode: &Episode, shared: &SharedMetrics, worst_gap: Measurement) -> Row {
         let mut row = self.row_with(Blame::Harness, episode, shared, worst_gap);
         if self.has_harness_lag(episode) {
-            raise_upper_limits(&mut row, &self.row_with(Blame::System, episode, shared, worst_gap));
+            let worst = self.row_with(Blame::System, episode, shared, worst_gap);
+            raise_upper_limits(&mut row, &worst);
+            row.time_to_impact_ms = self.up_to_proven_impact(episode, worst.time_to_impact_ms);
         }
         row.bounds = [
             ("lost_user_seconds", &row.lost_user_seconds),
@@ -264,7 +262,12 @@ impl RowBuilder<'_> {
             },
             second_dip: self.second_dip(episode, slices.as_deref(), resolved),
             lost_user_seconds: self.lost(episode, slices.as_deref(), resolved),
-            goodput: goodput(self.history, episode, &self.index),
+            goodput: goodput(
+                self.history,
+                episode,
+                &self.index,
+                self.baseline.map_or(0, |it| it.carried_over),
+            ),
             amplification: amplification(self.context, self.class, self.members, self.samples, episode),
             bound_ms: 0.0,
             bounds_ms: BTreeMap::new(),
@@ -320,11 +323,14 @@ impl RowBuilder<'_> {
         }
     }
 
-    fn impact(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
-        let (Some(baseline), Some(slices)) = (self.baseline, slices) else {
-            return Measurement::Unresolved;
-        };
-        let inside_outage = |s: &Sample<'_>| {
+    /// Returns the bad operations that show an impact of the episode's fault.
+    fn impacted(
+        &self,
+        episode: &Episode,
+        baseline: Baseline,
+        slices: &[OutageSlice],
+    ) -> impl Iterator<Item = &Sample<'_>> {
+        let inside_outage = move |s: &Sample<'_>| {
             // A slice starts no earlier than the effect, which an operation in flight can meet too.
             let is_caught =
                 s.intended.plus(s.lag + baseline.normal_latency()) >= episode.effective && self.is_in_outage(s);
@@ -335,33 +341,52 @@ impl RowBuilder<'_> {
             };
             next_start(slices, at, |o| (o.from, o.to)).is_some_and(|from| from <= at)
         };
-        let elsewhere = |s: &Sample<'_>| episode.caused_by_later(baseline.onset(s), s.done) || self.is_in_outage(s);
-        let edge = slices.first().map_or(0, |o| o.edge_bound);
+        let elsewhere =
+            move |s: &Sample<'_>| episode.caused_by_later(baseline.onset(s), s.done) || self.is_in_outage(s);
         self.index
             .overlapping(episode.effective, episode.horizon)
-            .filter(|s| baseline.is_bad(s) && !episode.superseded(baseline.onset(s)))
+            .filter(move |s| baseline.is_bad(s) && !episode.superseded(baseline.onset(s)))
             // A slow operation counts only within an outage, but an error also counts outside one.
-            .filter(|s| (s.intended >= episode.effective && !s.ok && !elsewhere(s)) || inside_outage(s))
-            .map(|s| (baseline.noticed_at(s).max(episode.effective), s))
-            .min_by_key(|(at, s)| (*at, s.intended))
-            .map_or(
-                if resolved {
-                    Measurement::None
-                } else {
-                    Measurement::Unresolved
-                },
-                |(at, first)| {
-                    // An error shows that the service failed at some point during the request.
-                    let limit = first.intended.plus(baseline.p99_max);
-                    let answering = if at < limit {
-                        at.0.saturating_sub(first.intended.0)
-                    } else {
-                        Nanos::from_duration(first.lag).0
-                    };
-                    let bound = edge.max(self.spacing_at(first.intended)).saturating_add(answering);
-                    Measurement::between(episode.effective, at, bound)
-                },
-            )
+            .filter(move |s| (s.intended >= episode.effective && !s.ok && !elsewhere(s)) || inside_outage(s))
+    }
+
+    fn impact(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
+        let (Some(baseline), Some(slices)) = (self.baseline, slices) else {
+            return Measurement::Unresolved;
+        };
+        let noticed = |s| (baseline.noticed_at(s).max(episode.effective), s);
+        let impacted = self.impacted(episode, baseline, slices).map(noticed);
+        let Some((at, first)) = impacted.min_by_key(|(at, s)| (*at, s.intended)) else {
+            return match resolved {
+                true => Measurement::None,
+                false => Measurement::Unresolved,
+            };
+        };
+        // An error shows that the service failed at some point during the request.
+        let answering = match at < first.intended.plus(baseline.p99_max) {
+            true => at.0.saturating_sub(first.intended.0),
+            false => Nanos::from_duration(first.lag).0,
+        };
+        let edge = slices.first().map_or(0, |o| o.edge_bound);
+        let bound = edge.max(self.spacing_at(first.intended)).saturating_add(answering);
+        Measurement::between(episode.effective, at, bound)
+    }
+
+    /// Returns `earliest`, the time to impact that blames the system, with its upper limit at the first operation that is
+    /// bad even without the harness's lag. Without such an operation, there may have been no impact, so it is unresolved.
+    fn up_to_proven_impact(&self, episode: &Episode, earliest: Measurement) -> Measurement {
+        let (Some(baseline), Some(outages), Measurement::Value { value, below, .. }) =
+            (self.baseline, &self.outages, earliest)
+        else {
+            return earliest;
+        };
+        let slices = self.slices(Blame::Harness, episode, outages);
+        let impacted = self.impacted(episode, baseline, &slices);
+        let proofs = impacted.filter(|s| !baseline.is_harness_lag(s));
+        let proven = proofs.map(|s| baseline.noticed_at(s).plus(s.lag).min(s.done)).min();
+        proven.map_or(Measurement::Unresolved, |at| {
+            Measurement::interval(value, below, millis(at.since(episode.effective)) - value)
+        })
     }
 
     /// Returns the time from `origin` to the end of the episode's last outage.

@@ -452,7 +452,10 @@ impl<'a> OneSeries<'a, '_> {
                 from: first.intended,
                 to: following(self.samples, last),
                 from_bound: bound(before.map(|it| first.intended.since(it.intended)), first.lag),
-                to_bound: bound(after.map(|it| until_served(last, it, self.baseline)), last.lag),
+                to_bound: bound(
+                    after.map(|it| until_served(last, it, self.baseline)),
+                    after.map_or(last.lag, |it| it.lag.max(last.lag)),
+                ),
             }
         })
     }
@@ -574,6 +577,7 @@ mod tests {
         success: 1.0,
         p99: Duration::from_millis(2),
         operations: 100,
+        carried_over: 0,
     };
 
     /// Returns 20 s of operations, one every 10 ms, from `sessions` sessions in turn. `change` gets each one's time.

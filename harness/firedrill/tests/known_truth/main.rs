@@ -31,8 +31,9 @@ use target::{TARGETS, Target};
 const SEEDS: Range<u64> = 0..40;
 /// Later seeds with a rare shape, such as a relapse on a sparse key, a backlog that outlasts the load, or a stall of the
 /// harness while held operations are released.
-const RARE_SEEDS: [u64; 20] = [
-    92, 466, 605, 674, 703, 805, 996, 2030, 2100, 2155, 2397, 2580, 2947, 3582, 3599, 6414, 6678, 8174, 9338, 9601,
+const RARE_SEEDS: [u64; 26] = [
+    92, 377, 386, 431, 466, 506, 602, 605, 635, 674, 703, 805, 996, 2030, 2100, 2155, 2397, 2580, 2947, 3582, 3599,
+    6414, 6678, 8174, 9338, 9601,
 ];
 
 struct Run {
@@ -102,6 +103,12 @@ impl Run {
                 .truth(log, class, fault, name)
                 .filter(|_| !is_cut_short || name == "drained");
             let Some(truth) = truth else { continue };
+            // No operation proves that a masked outage had an impact.
+            if name == "time_to_impact" && fault == last && script.is_masked() {
+                let is_wrong = measured != Measurement::Unresolved;
+                problems.extend(is_wrong.then(|| format!("{class}[{fault}].{name} is unproven, not {measured:?}")));
+                continue;
+            }
             if is_cut_short && measured == Measurement::None {
                 continue;
             }

@@ -338,13 +338,19 @@ impl Script {
             }
         }
         if self.seed % 12 == 5 && variant.has_replicas() && self.p99.is_some() && !self.poisson {
-            let (begin, excess) = (pick(rng, &[1.0, 700.0]), between(rng, 150, 250));
+            let (begin, excess) = (pick(rng, &[2.0, 700.0]), between(rng, 150, 250));
             let (last, end) = (variant.faults.last_mut().unwrap(), begin + self.limit() + excess);
             (last.effect, last.scope, last.on_delivery) = (Effect::Hold, Scope::All, false);
             (last.windows, last.lasts) = (vec![(begin, end)], end);
-            (last.stall, last.is_masked) = (Some((begin, excess + between(rng, 10, 50))), true);
+            // The stall comes first, or an operation could still be sent on time in the same millisecond.
+            (last.stall, last.is_masked) = (Some((begin - 1.0, excess + between(rng, 10, 50))), true);
         }
         variant
+    }
+
+    /// Returns whether a stall masks the outage of the last fault.
+    pub(crate) fn is_masked(&self) -> bool {
+        self.faults.last().is_some_and(|fault| fault.is_masked)
     }
 
     pub(crate) fn has_replicas(&self) -> bool {
@@ -587,14 +593,14 @@ expect:
         if effect == Effect::Nothing {
             return exact(0.0).filter(|_| !["time_to_impact", "relapses"].contains(&metric));
         }
+        let next = log.injected.get(index + 1).copied().unwrap_or(f64::INFINITY);
+        let own = log.served.iter();
+        let own = own.filter(|it| (injected..next - 2.0 * SERVICE).contains(&it.arrived));
         // The last delivery of this fault that took longer than `limit`.
         let last_late = |limit: f64| {
-            let next = log.injected.get(index + 1).copied().unwrap_or(f64::INFINITY);
-            let own = log
-                .served
-                .iter()
-                .filter(|it| (injected..next - 2.0 * SERVICE).contains(&it.arrived));
-            let late = own.filter_map(|it| it.delivered.filter(|at| at - it.arrived > limit));
+            let late = own
+                .clone()
+                .filter_map(|it| it.delivered.filter(|at| at - it.arrived > limit));
             late.fold(injected, f64::max) - injected
         };
         let ((begin, first_end), end) = (fault.windows[0], fault.end());
@@ -630,7 +636,11 @@ expect:
             ("downtime", _) => Some(range(total + soonest - end, total + latest - end, edges)),
             ("time_to_recover", _) => Some(recovered(0.0)),
             ("time_to_recover_after_heal", _) => Some(recovered(lasts)),
-            ("worst_gap", Effect::Delay(delay)) => Some(range(delay, delay + SERVICE, 2)),
+            ("worst_gap", Effect::Delay(delay)) => {
+                // The target shares the harness's clock, so a stall also delays an acknowledgement that is in progress.
+                let slowest = own.clone().filter_map(|it| Some(it.delivered? - it.arrived));
+                Some(range(delay, slowest.fold(delay + SERVICE, f64::max), 2))
+            }
             ("worst_gap", Effect::Errors(_)) => Some(range(0.0, end - begin, 2)),
             ("worst_gap", _) => Some(first_served(begin, 2)),
             ("time_to_first_success", _) if is_total => Some(first_served(0.0, 1)),
@@ -695,10 +705,17 @@ expect:
     /// script determines it.
     pub(crate) fn client_gaps(&self, index: usize) -> Option<(Truth, Option<Truth>)> {
         let fault = &self.faults[index];
+        // An operation in flight at the next fault's start can meet that fault's stall.
+        let next = self.faults.get(index + 1).and_then(|it| it.stall);
+        let stalls = fault
+            .stall
+            .into_iter()
+            .chain(next.filter(|(after, _)| *after <= SERVICE));
+        let stall = stalls.map(|(_, length)| length).fold(0.0, f64::max);
         let wait = |low: f64, high: f64| Truth {
             low,
             high,
-            width_max: 2.0 * (1000.0 / self.rate + 10.0 + fault.stall.map_or(0.0, |(_, length)| length)),
+            width_max: 2.0 * (1000.0 / self.rate + 10.0 + stall),
             resolution: EXACT,
         };
         let same_for_all = |wait: Truth| Some((wait, Some(wait)));

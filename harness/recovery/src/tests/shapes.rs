@@ -166,7 +166,45 @@ fn stall_of_the_harness_does_not_hide_an_outage_that_outlasts_it() {
             let is_covered = low <= truth && truth <= high && high <= truth + 1000.0;
             assert!(is_covered, "from {from}: {metric} is {truth}, not {measured:?}");
         }
+        // Only a refusal proves that the fault had an impact.
+        let is_unresolved = row.time_to_impact_ms == Measurement::Unresolved;
+        assert_eq!(is_unresolved, refused.is_empty(), "from {from}: {row:?}");
     }
+}
+
+/// The harness stalls for 200 ms just after the fault, which refuses operations only 3 s later.
+#[test]
+fn stall_of_the_harness_is_no_proof_of_an_impact() {
+    let mut events = run(&[(5000, 9000)], &[(8000, 9000)]);
+    for event in &mut events {
+        if let Event::Op(op) = event
+            && (at(5000)..at(5200)).contains(&op.intended)
+        {
+            (op.sent, op.done) = (at(5200), at(5202));
+        }
+    }
+    events.sort_by_key(Event::at);
+    let rows = analyse(events);
+    for fault in ["run", "1-kill"] {
+        let impact = row(&rows, fault, "send", "all").time_to_impact_ms;
+        let is_covered = impact.low() < Some(200.0) && (Some(3000.0)..Some(3100.0)).contains(&impact.high());
+        assert!(is_covered, "{fault}: {impact:?}");
+    }
+}
+
+/// A sixth of the steady phase's successes are scheduled during the warm-up.
+#[test]
+fn harmless_fault_on_a_slow_service_has_a_goodput_of_one() {
+    let mut slow = script(&[]);
+    slow.service = Duration::from_millis(500);
+    slow.plan.steady_state.require = synthetic::exprs(&["send.p99 < 2s"]);
+    let faults = script(&[(5000, 8000)]).events().into_iter();
+    let mut events = slow.events();
+    events.extend(faults.filter(|event| matches!(event, Event::Fault(_))));
+    let rows = rows(&History::new(slow.header(), events));
+    let goodput = row(&rows, "1-kill", "send", "all").goodput;
+    assert_within_bound(&goodput, 1.0, "goodput");
+    assert!(goodput.bound() < Some(0.02), "{goodput:?}");
 }
 
 #[test]
