@@ -289,8 +289,12 @@ impl<'a> Traffic<'a> {
 
     fn measure(&self, begin: GapEdge, end: GapEdge) -> Measurement {
         let spacing = self.spacing;
-        let first = begin.operation.and_then(|it| self.samples.get(it + 1));
-        let late = first.map_or(Duration::ZERO, |s| s.lag) + self.lag_at(end.at);
+        // The opening success may have been recorded late, or the next operation sent late.
+        let opening = begin
+            .operation
+            .into_iter()
+            .flat_map(|it| self.samples[it..].iter().take(2));
+        let late = opening.map(|s| s.lag).max().unwrap_or_default() + self.lag_at(end.at);
         // Random arrivals leave longer holes than the usual spacing.
         let hole = |index: usize| {
             Some(

@@ -424,7 +424,12 @@ impl Outages {
                 .is_some_and(|it| it.to.is_none_or(|to| sums.samples[index].intended < to))
         };
         let mut pieces = split(&whole, sums, fault_starts);
-        pieces.retain(|piece| !range(piece).filter(|index| sums.bad[*index]).all(is_of_series));
+        pieces.retain(|piece| {
+            // Beside such a series, operations that only the harness delayed are no further outage.
+            let bad = || range(piece).filter(|index| sums.bad[*index]);
+            let mut held = bad().filter(|index| sums.baseline.is_held(&sums.samples[*index]));
+            !(bad().any(is_of_series) && held.all(is_of_series))
+        });
         pieces.extend(failure_runs(sums, success_min, fault_starts));
         pieces.sort_by_key(|it| it.from);
         // A run of failures near an uncertain edge is part of that outage. It is no relapse, and makes the edge no surer.

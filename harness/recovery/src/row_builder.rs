@@ -1,6 +1,6 @@
 //! Computes one row of recovery metrics from the samples and outages of a class and client group.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis, sort_nearly_sorted},
@@ -50,6 +50,8 @@ pub(crate) struct RowBuilder<'a> {
     pub(crate) series: &'a Series<'a>,
     /// See [`tolerated`].
     pub(crate) tolerated: Vec<(Nanos, Duration)>,
+    /// See [`stalls_at_faults`].
+    pub(crate) stalls: Vec<Range<Nanos>>,
     /// The scheduled times of the bad operations that no window covers.
     pub(crate) unevaluated: Vec<Nanos>,
     pub(crate) outages_by_threshold: Vec<(&'static str, f64, Outages)>,
@@ -117,6 +119,23 @@ pub(crate) fn tolerated(
     longest.into_values().collect()
 }
 
+/// Returns the stalls of the harness that cover the start of a fault, from that start, in order. Such a stall can hide a
+/// whole outage, even if it makes no operation exceed the latency limit.
+pub(crate) fn stalls_at_faults(
+    samples: &[Sample<'_>],
+    baseline: &Baseline,
+    effects: impl Iterator<Item = Nanos>,
+) -> Vec<Range<Nanos>> {
+    let stall = |from: Nanos| {
+        let next = samples.get(samples.partition_point(|s| s.intended < from))?;
+        let is_stalled = next.intended <= from.plus(BLIP_MAX) && next.lag > baseline.normal_latency();
+        is_stalled.then(|| from..next.intended.plus(next.lag))
+    };
+    let mut stalls: Vec<_> = effects.filter_map(stall).collect();
+    stalls.sort_by_key(|it| it.start);
+    stalls
+}
+
 /// Returns whether the average window of the episode has enough operations to be evaluated.
 pub(crate) fn is_dense(samples: &[Sample<'_>], episode: &Episode, stable_for: Duration) -> bool {
     let inside = count_between(samples, episode.effective, episode.horizon);
@@ -182,7 +201,7 @@ impl RowBuilder<'_> {
     /// Returns the episode's row. Its values blame the harness, and their upper limits blame the system. See [`Blame`].
     pub(crate) fn row(&self, episode: &Episode, shared: &SharedMetrics, worst_gap: Measurement) -> Row {
         let mut row = self.row_with(Blame::Harness, episode, shared, worst_gap);
-        if self.has_harness_lag(episode) {
+        if self.has_harness_lag(episode) || self.stalls_during(episode).next().is_some() {
             let worst = self.row_with(Blame::System, episode, shared, worst_gap);
             raise_upper_limits(&mut row, &worst);
             row.time_to_impact_ms = self.up_to_proven_impact(episode, worst.time_to_impact_ms);
@@ -206,6 +225,20 @@ impl RowBuilder<'_> {
         let mut inside = during.flat_map(|it| self.inside(it));
         self.baseline
             .is_some_and(|baseline| inside.any(|s| baseline.is_harness_lag(s)))
+    }
+
+    /// Returns the [`stalls_at_faults`] that begin in the episode, as the outages that they may hide.
+    fn stalls_during(&self, episode: &Episode) -> impl Iterator<Item = OutageSlice> {
+        let later = &self.stalls[self.stalls.partition_point(|it| it.start < episode.effective)..];
+        let during = later.iter().take_while(|it| it.start < episode.horizon);
+        during.map(|it| OutageSlice {
+            from: it.start,
+            to: Some(it.end),
+            from_bound: 0,
+            edge_bound: 0,
+            to_bound: 0,
+            is_harness_lag: true,
+        })
     }
 
     /// Returns the operations that were scheduled during `outage`.
@@ -419,17 +452,28 @@ impl RowBuilder<'_> {
         let Some(baseline) = self.baseline else {
             return (from, until);
         };
-        let inside = self.between(slice.from, to).iter();
-        let is_bad = |s: &&Sample<'_>| baseline.is_bad(s) && !baseline.is_harness_lag(s);
-        // An outage whose end was not confirmed may have ended with its last bad operation.
-        let last = inside
-            .clone()
-            .rfind(|s| is_bad(s) || (slice.to.is_some() && baseline.is_held(s)));
-        let last = last.map_or(slice.from, |s| s.intended.minus(s.lag));
-        until = if slice.to.is_some() { until } else { last };
-        if let Some(first) = inside.clone().find(is_bad).filter(|_| baseline.success >= 1.0) {
-            from = from.min(first.intended.plus(first.lag + baseline.normal_latency()));
-            until = until.max(last);
+        let inside = self.between(slice.from, to);
+        let is_bad = |s: &Sample<'_>| baseline.is_bad(s) && !baseline.is_harness_lag(s);
+        let has_lag = |samples: &[Sample<'_>]| samples.iter().any(|s| baseline.is_harness_lag(s));
+        let is_harmed = |s: &Sample<'_>| is_bad(s) || (slice.to.is_some() && baseline.is_held(s));
+        let last = inside.iter().rposition(is_harmed);
+        let harmed_until = last.map_or(slice.from, |it| inside[it].intended.minus(inside[it].lag));
+        // An outage may have ended with its last harmed operation, if its end was not confirmed or a stall followed.
+        if slice.to.is_none() {
+            until = harmed_until;
+        } else if last.is_some_and(|it| has_lag(&inside[it + 1..])) {
+            until = until.min(harmed_until);
+        }
+        if let Some(first) = inside.iter().position(is_bad) {
+            let harmed_from = inside[first]
+                .intended
+                .plus(inside[first].lag + baseline.normal_latency());
+            if has_lag(&inside[..first]) {
+                from = from.max(harmed_from);
+            }
+            if baseline.success >= 1.0 {
+                (from, until) = (from.min(harmed_from), until.max(harmed_until));
+            }
         }
         (from, until)
     }
@@ -501,6 +545,13 @@ impl RowBuilder<'_> {
                     to_bound: outage.to_bound,
                     is_harness_lag: onset.is_none(),
                 });
+            }
+        }
+        for stall in self.stalls_during(episode).filter(|_| blame == Blame::System) {
+            let next = slices.partition_point(|it| it.to.is_some_and(|to| to <= stall.from));
+            let is_apart = |it: &OutageSlice| stall.to < Some(Nanos(it.from.0.saturating_sub(it.from_bound)));
+            if slices.get(next).is_none_or(is_apart) {
+                slices.insert(next, stall);
             }
         }
         slices
@@ -699,12 +750,14 @@ impl RowBuilder<'_> {
             .map(|slice| {
                 let to = slice.to.unwrap_or(episode.horizon).min(episode.horizon);
                 let inside = self.between(slice.from, to);
+                // Any operation of a stall might have failed, had it been sent on time.
+                let is_late = |s: &&Sample<'_>| slice.is_harness_lag || baseline.is_harness_lag(s);
                 OutageStats {
                     length: to.since(slice.from),
                     bound: slice.from_bound.saturating_add(slice.to_bound),
                     operations: count_between(self.samples, slice.from, to),
-                    bad: inside.iter().filter(|s| baseline.is_bad(s)).count(),
-                    late: inside.iter().filter(|s| baseline.is_harness_lag(s)).count(),
+                    bad: inside.iter().filter(|s| baseline.is_bad(s) || is_late(s)).count(),
+                    late: inside.iter().filter(is_late).count(),
                 }
             })
             .collect();

@@ -465,12 +465,7 @@ impl<'a> OneSeries<'a, '_> {
         let mut successes: Vec<&Sample<'_>> = all.filter(|s| s.ok).collect();
         sort_nearly_sorted(&mut successes, |s| s.done);
         let gap_of = |at: Nanos| successes.partition_point(|s| s.done <= at);
-        let ends = |gap: usize| {
-            (
-                gap.checked_sub(1).map(|it| successes[it].done),
-                successes.get(gap).copied(),
-            )
-        };
+        let ends = |gap: usize| (gap.checked_sub(1).map(|it| successes[it]), successes.get(gap).copied());
         for (run, evidence) in runs {
             let run: Vec<&Sample<'_>> = run.map(|position| self.at(position)).collect();
             // The wait of a single operation needs no further evidence.
@@ -489,7 +484,7 @@ impl<'a> OneSeries<'a, '_> {
                 let last = sample.ok.then(|| gap_of(Nanos(until.0.saturating_sub(1))));
                 for gap in [gap_of(accepted)].into_iter().chain(last) {
                     let (previous, next) = ends(gap);
-                    let from = previous.unwrap_or_default().max(accepted);
+                    let from = previous.map_or(accepted, |it| it.done.max(accepted));
                     let to = next.map_or(until, |it| it.done.min(until));
                     if to.since(from) > self.baseline.normal_latency()
                         && last_gap
@@ -531,7 +526,8 @@ impl<'a> OneSeries<'a, '_> {
                 // An operation that timed out may have waited long after the service had returned.
                 let is_end_seen = last.ok || waiting.iter().any(|s| s.ok && s.last_error.get().is_none());
                 found.push(Starvation {
-                    before: previous.map_or(early, |at| first.intended.since(at).min(early)),
+                    // The harness may have recorded the previous success late.
+                    before: previous.map_or(early, |it| first.intended.since(it.done.minus(it.lag)).min(early)),
                     sooner: match evidence {
                         Evidence::Ambiguous => to.since(first.intended),
                         _ => direct.sooner + to.since(last.intended) * u32::from(!is_end_seen),

@@ -19,6 +19,8 @@ const RESOLUTION: f64 = 8.0;
 const EXACT: f64 = 1e-6;
 /// The longest time between two recorded statuses of a replica: 200 ms, one poll interval and two responses.
 const STATUS_GAP: f64 = 200.0 + 25.0 + 4.0 * SERVICE;
+/// For this long after a stall, the harness may still be recording what the stall delayed.
+const CATCH_UP: f64 = 20.0;
 /// A timeout that no effect reaches.
 const PATIENT: f64 = 60_000.0;
 
@@ -504,7 +506,7 @@ expect:
             };
             // A stall could have hidden an effect of this fault, which would move the run's recovery this far.
             let doubt = match self.faults[index].stall {
-                Some(_) if it.high == 0.0 || self.faults[index].is_masked => log.injected[index] - log.injected[0],
+                Some(_) if it.high == 0.0 || self.faults[index].is_unproven() => log.injected[index] - log.injected[0],
                 _ => 0.0,
             };
             Truth {
@@ -528,8 +530,8 @@ expect:
 
     fn truth_of(&self, log: &Log, class: &str, index: usize, metric: &str) -> Option<Truth> {
         let mut truth = self.truth_if_proven(log, class, index, metric)?;
-        // Nothing proves a masked outage, so its interval may reach down to zero. It may also be a relapse of the run.
-        if self.faults[index].is_masked {
+        // The interval of an unproven outage may reach down to zero. It may also be a relapse of the run.
+        if self.faults[index].is_unproven() {
             truth.width_max += truth.high.max(1.0);
         }
         Some(truth)
@@ -593,14 +595,14 @@ expect:
         if effect == Effect::Nothing {
             return exact(0.0).filter(|_| !["time_to_impact", "relapses"].contains(&metric));
         }
-        let next = log.injected.get(index + 1).copied().unwrap_or(f64::INFINITY);
-        let own = log.served.iter();
-        let own = own.filter(|it| (injected..next - 2.0 * SERVICE).contains(&it.arrived));
         // The last delivery of this fault that took longer than `limit`.
         let last_late = |limit: f64| {
-            let late = own
-                .clone()
-                .filter_map(|it| it.delivered.filter(|at| at - it.arrived > limit));
+            let next = log.injected.get(index + 1).copied().unwrap_or(f64::INFINITY);
+            let own = log
+                .served
+                .iter()
+                .filter(|it| (injected..next - 2.0 * SERVICE).contains(&it.arrived));
+            let late = own.filter_map(|it| it.delivered.filter(|at| at - it.arrived > limit));
             late.fold(injected, f64::max) - injected
         };
         let ((begin, first_end), end) = (fault.windows[0], fault.end());
@@ -636,11 +638,7 @@ expect:
             ("downtime", _) => Some(range(total + soonest - end, total + latest - end, edges)),
             ("time_to_recover", _) => Some(recovered(0.0)),
             ("time_to_recover_after_heal", _) => Some(recovered(lasts)),
-            ("worst_gap", Effect::Delay(delay)) => {
-                // The target shares the harness's clock, so a stall also delays an acknowledgement that is in progress.
-                let slowest = own.clone().filter_map(|it| Some(it.delivered? - it.arrived));
-                Some(range(delay, slowest.fold(delay + SERVICE, f64::max), 2))
-            }
+            ("worst_gap", Effect::Delay(delay)) => Some(range(delay, delay + SERVICE, 2)),
             ("worst_gap", Effect::Errors(_)) => Some(range(0.0, end - begin, 2)),
             ("worst_gap", _) => Some(first_served(begin, 2)),
             ("time_to_first_success", _) if is_total => Some(first_served(0.0, 1)),
@@ -711,7 +709,7 @@ expect:
             .stall
             .into_iter()
             .chain(next.filter(|(after, _)| *after <= SERVICE));
-        let stall = stalls.map(|(_, length)| length).fold(0.0, f64::max);
+        let stall = stalls.map(|(_, length)| length + CATCH_UP).fold(0.0, f64::max);
         let wait = |low: f64, high: f64| Truth {
             low,
             high,
@@ -735,6 +733,12 @@ expect:
 }
 
 impl Fault {
+    /// Returns whether the stall masks the outage, or lasts from its first millisecond until after its end.
+    fn is_unproven(&self) -> bool {
+        let covers = |(after, length): (f64, f64)| after <= 1.0 && after + length >= self.end();
+        self.is_masked || self.stall.is_some_and(covers)
+    }
+
     fn end(&self) -> f64 {
         self.windows[self.windows.len() - 1].1
     }

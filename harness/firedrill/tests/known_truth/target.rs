@@ -190,7 +190,8 @@ impl Target {
             all.push(served);
             all.len() - 1
         });
-        match self.pass(served.arrived, false, served) {
+        let passed = self.pass(served.arrived, false, served);
+        match passed {
             Ok(at) => self.sleep_until(at).await,
             Err(Effect::Lose) => {
                 let is_read_of_data = |it: &RegisterRequest| {
@@ -205,7 +206,8 @@ impl Target {
             // A broker rightly drops what is published before its consumer has subscribed.
             Some(_) if self.script.kind == Kind::Broker && served.arrived < SUBSCRIBED => {}
             Some(put) if self.script.kind == Kind::Broker => {
-                served.delivered = self.pass(self.now(), true, served).ok();
+                // Not the clock's time, because a stall of the harness must not delay the target.
+                served.delivered = self.pass(passed.unwrap_or(served.arrived), true, served).ok();
                 served.is_lost = served.delivered.is_none();
                 served.delivered.inspect(|at| self.deliver(put.clone(), *at));
             }
