@@ -28,7 +28,7 @@ pub struct Baseline {
     pub p99: Duration,
     /// The number of operations in the steady phase.
     pub operations: usize,
-    /// The number of good operations that were scheduled before the steady phase and completed in it.
+    /// The number of successes within `p99` that were scheduled before the steady phase and completed in it.
     pub carried_over: usize,
 }
 
@@ -64,15 +64,14 @@ impl SteadySamples {
         let inherited = writes
             .filter_map(|it| self::configured(history, system, it, group).0)
             .reduce(f64::min);
-        let p99_max = configured.1.unwrap_or_else(|| default_limit(p99)) + history.latency_margin;
         Some(Baseline {
             success_min: configured.0.or(inherited).unwrap_or_else(|| success.min(SUCCESS_MIN)),
-            p99_max,
+            p99_max: configured.1.unwrap_or_else(|| default_limit(p99)) + history.latency_margin,
             success,
             p99: p99 + history.latency_margin,
             operations: self.operations,
             // Slower ones are a backlog of the warm-up.
-            carried_over: self.carried_over.iter().filter(|it| **it <= p99_max).count(),
+            carried_over: self.carried_over.iter().filter(|it| **it <= p99).count(),
         })
     }
 }

@@ -3,12 +3,21 @@
 //! Operations count at their completion time, not their scheduled time, so one that succeeds only after the heal does
 //! not count.
 
+use std::time::Duration;
+
 use firedrill_core::{
     base::Nanos,
     history::{History, Phase},
 };
 
-use crate::{episode::Episode, measurement::Measurement, sample::count, sample_index::SampleIndex, thinning::rank};
+use crate::{
+    baseline::Baseline,
+    episode::Episode,
+    measurement::Measurement,
+    sample::{Sample, count},
+    sample_index::SampleIndex,
+    thinning::rank,
+};
 
 /// Minimum number of successes in the steady phase for a meaningful ratio.
 const SUCCESSES_MIN: usize = 20;
@@ -16,14 +25,12 @@ const SUCCESSES_MIN: usize = 20;
 const WINDOW_MIN_S: f64 = 1.0;
 
 /// Returns successes per second from the fault's effect to its heal, divided by the rate in the steady phase.
-///
-/// `samples` start with the steady phase, so they lack the `carried_over` successes that were in flight at its start.
 #[must_use]
 pub(crate) fn goodput(
     history: &History,
     episode: &Episode,
     samples: &SampleIndex<'_>,
-    carried_over: usize,
+    baseline: Option<Baseline>,
 ) -> Measurement {
     let Some(steady) = history.phases.window(Phase::Steady, history.ended) else {
         return Measurement::Unresolved;
@@ -32,12 +39,12 @@ pub(crate) fn goodput(
         episode.effective,
         episode.healed.unwrap_or(episode.horizon).min(episode.horizon),
     );
-    goodput_ratio(samples, carried_over, steady, during)
+    goodput_ratio(samples, baseline, steady, during)
 }
 
 fn goodput_ratio(
     samples: &SampleIndex<'_>,
-    carried_over: usize,
+    baseline: Option<Baseline>,
     steady: (Nanos, Nanos),
     during: (Nanos, Nanos),
 ) -> Measurement {
@@ -51,6 +58,8 @@ fn goodput_ratio(
         let kept = samples.successes_from(from).len() - samples.successes_from(to).len();
         kept + dropped_before(to) - dropped_before(from)
     };
+    // The samples start with the steady phase, so they lack the successes that were in flight at its start.
+    let carried_over = baseline.map_or(0, |it| it.carried_over);
     let (before, during_fault) = (carried_over + successes_in(steady), successes_in(during));
     if before < SUCCESSES_MIN {
         return Measurement::Unresolved;
@@ -61,13 +70,27 @@ fn goodput_ratio(
     let moved = |(from, to)| 1 + samples.delayed_across(from) + samples.delayed_across(to);
     let bound = of(count(moved(during))) + value * count(moved(steady)) / count(before);
     let rounded = |value: f64| (value * 1e4).round() / 1e4;
-    Measurement::symmetric(rounded(value), rounded(bound))
+    // An operation that a stall delayed might have had the other outcome, had it been sent on time.
+    let normal = baseline.map_or(Duration::MAX, |it| it.normal_latency());
+    let scheduled = &samples.all[samples.count_before(during.0)..samples.count_before(during.1)];
+    let is_moved = |s: &Sample<'_>| s.ok && (s.done.minus(s.lag)..=s.done).contains(&during.1);
+    let stalled = |is_counted: bool| {
+        let late = scheduled.iter().filter(|s| s.lag > normal);
+        of(count(
+            late.filter(|s| (s.ok && s.done < during.1) == is_counted && !is_moved(s))
+                .count(),
+        ))
+    };
+    Measurement::Value {
+        value: rounded(value),
+        below: rounded(bound + stalled(true)),
+        above: rounded(bound + stalled(false)),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Sample;
     use crate::tests::{at, sample};
 
     /// Returns one operation every 10 ms. One in every `of` succeeds, and each completes `late` ms after its scheduled
@@ -92,7 +115,7 @@ mod tests {
         let mut all = samples(0, 5000, 1, 1);
         all.extend(samples(5000, 15_000, 2, 1));
         assert_near(
-            goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(15_000))),
+            goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(15_000))),
             0.5,
         );
     }
@@ -102,7 +125,7 @@ mod tests {
         let mut all = samples(0, 5000, 1, 1);
         all.extend(samples(5000, 10_000, 1, 6000));
         assert_near(
-            goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(10_000))),
+            goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(10_000))),
             0.0,
         );
     }
@@ -110,7 +133,7 @@ mod tests {
     #[test]
     fn harness_lag_across_edge_widens_bound() {
         let mut all = samples(0, 15_000, 1, 1);
-        let on_time = goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(10_000)));
+        let on_time = goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(10_000)));
         for sample in all
             .iter_mut()
             .filter(|s| s.intended >= at(9900) && s.intended < at(10_100))
@@ -118,7 +141,7 @@ mod tests {
             sample.lag = at(10_100).since(sample.intended);
             sample.done = at(10_101);
         }
-        let late = goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(10_000)));
+        let late = goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(10_000)));
         // Ten of 500 successes crossed the edge.
         assert!((late.value().unwrap() - 0.98).abs() < 1e-9, "{late:?}");
         assert!((late.value().unwrap() - 1.0).abs() <= late.bound().unwrap(), "{late:?}");
@@ -129,13 +152,13 @@ mod tests {
     fn unresolved_with_too_little_data() {
         let all = samples(0, 5000, 1, 1);
         assert_eq!(
-            goodput_ratio(&SampleIndex::new(&all), 0, (at(0), at(5000)), (at(5000), at(5900))),
+            goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(5900))),
             Measurement::Unresolved
         );
         assert_eq!(
             goodput_ratio(
                 &SampleIndex::new(&all[..10]),
-                0,
+                None,
                 (at(0), at(5000)),
                 (at(5000), at(9000))
             ),

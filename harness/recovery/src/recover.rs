@@ -17,7 +17,7 @@ use crate::{
     outage::{Outage, Outages, PrefixSums},
     replica_catch_up::{Commits, replica_catch_up},
     row::Row,
-    row_builder::{RowBuilder, SharedMetrics, is_dense, stalls_at_faults, tolerated, with_onsets},
+    row_builder::{RowBuilder, SharedMetrics, is_dense, stalls, tolerated, with_onsets},
     sample::{ALL_CLIENTS, Members, Sampler, groups},
     sample_index::SampleIndex,
     starvation::Series,
@@ -172,7 +172,9 @@ fn rows_of_subset(
     let (whole, pieces) = own.map(|it| (it.whole, it.pieces)).unzip();
     let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
     let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
-    let effects = history.faults_of(&context.system.name).filter_map(|it| it.effective);
+    let faults = history.faults_of(&context.system.name);
+    let mut effects: Vec<Nanos> = faults.filter_map(|it| it.effective).collect();
+    effects.sort_unstable();
     let builder = RowBuilder {
         history,
         system: context.system,
@@ -189,7 +191,7 @@ fn rows_of_subset(
             .map(|(baseline, pieces)| tolerated(&samples, &baseline, &series, pieces, starts))
             .unwrap_or_default(),
         stalls: baseline
-            .map(|baseline| stalls_at_faults(&samples, &baseline, effects))
+            .map(|baseline| stalls(&samples, &baseline, &effects))
             .unwrap_or_default(),
         series: &series,
         outages: pieces.and_then(with_onsets),

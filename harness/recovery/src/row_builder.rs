@@ -50,7 +50,7 @@ pub(crate) struct RowBuilder<'a> {
     pub(crate) series: &'a Series<'a>,
     /// See [`tolerated`].
     pub(crate) tolerated: Vec<(Nanos, Duration)>,
-    /// See [`stalls_at_faults`].
+    /// See [`stalls`].
     pub(crate) stalls: Vec<Range<Nanos>>,
     /// The scheduled times of the bad operations that no window covers.
     pub(crate) unevaluated: Vec<Nanos>,
@@ -119,20 +119,23 @@ pub(crate) fn tolerated(
     longest.into_values().collect()
 }
 
-/// Returns the stalls of the harness that cover the start of a fault, from that start, in order. Such a stall can hide a
-/// whole outage, even if it makes no operation exceed the latency limit.
-pub(crate) fn stalls_at_faults(
-    samples: &[Sample<'_>],
-    baseline: &Baseline,
-    effects: impl Iterator<Item = Nanos>,
-) -> Vec<Range<Nanos>> {
-    let stall = |from: Nanos| {
-        let next = samples.get(samples.partition_point(|s| s.intended < from))?;
-        let is_stalled = next.intended <= from.plus(BLIP_MAX) && next.lag > baseline.normal_latency();
-        is_stalled.then(|| from..next.intended.plus(next.lag))
-    };
-    let mut stalls: Vec<_> = effects.filter_map(stall).collect();
-    stalls.sort_by_key(|it| it.start);
+/// Returns the stalls of the harness that may hide a whole outage, in order, even if they make no operation exceed the
+/// latency limit. These are the stalls longer than [`BLIP_MAX`], and all stalls just after one of the sorted `effects`.
+pub(crate) fn stalls(samples: &[Sample<'_>], baseline: &Baseline, effects: &[Nanos]) -> Vec<Range<Nanos>> {
+    let (normal, mut stalls) = (baseline.normal_latency(), Vec::<Range<Nanos>>::new());
+    for pair in samples.windows(2).filter(|pair| pair[1].lag > normal) {
+        let (previous, late) = (&pair[0], &pair[1]);
+        let earliest = late.intended.minus(BLIP_MAX);
+        let effect = effects[..effects.partition_point(|at| *at <= late.intended)].last();
+        let effect = effect.copied().filter(|at| *at >= earliest);
+        if effect.is_some() || late.lag > BLIP_MAX {
+            let stall = previous.intended.max(effect.unwrap_or(earliest))..late.intended.plus(late.lag);
+            match stalls.last_mut() {
+                Some(last) if stall.start <= last.end => last.end = last.end.max(stall.end),
+                _ => stalls.push(stall),
+            }
+        }
+    }
     stalls
 }
 
@@ -204,7 +207,7 @@ impl RowBuilder<'_> {
         if self.has_harness_lag(episode) || self.stalls_during(episode).next().is_some() {
             let worst = self.row_with(Blame::System, episode, shared, worst_gap);
             raise_upper_limits(&mut row, &worst);
-            row.time_to_impact_ms = self.up_to_proven_impact(episode, worst.time_to_impact_ms);
+            row.time_to_impact_ms = self.impact_after_stall(episode, worst.time_to_impact_ms);
         }
         row.bounds = [
             ("lost_user_seconds", &row.lost_user_seconds),
@@ -227,12 +230,12 @@ impl RowBuilder<'_> {
             .is_some_and(|baseline| inside.any(|s| baseline.is_harness_lag(s)))
     }
 
-    /// Returns the [`stalls_at_faults`] that begin in the episode, as the outages that they may hide.
+    /// Returns the [`stalls`] during the episode, as the outages that they may hide.
     fn stalls_during(&self, episode: &Episode) -> impl Iterator<Item = OutageSlice> {
-        let later = &self.stalls[self.stalls.partition_point(|it| it.start < episode.effective)..];
+        let later = &self.stalls[self.stalls.partition_point(|it| it.end <= episode.effective)..];
         let during = later.iter().take_while(|it| it.start < episode.horizon);
         during.map(|it| OutageSlice {
-            from: it.start,
+            from: it.start.max(episode.effective),
             to: Some(it.end),
             from_bound: 0,
             edge_bound: 0,
@@ -290,17 +293,16 @@ impl RowBuilder<'_> {
             worst_gap_ms: worst_gap.longer(self.series.longest(episode)),
             downtime_ms: self.downtime(episode, slices.as_deref(), resolved),
             relapses: match (&slices, resolved) {
-                (Some(slices), true) => Measurement::count(count(slices.len().saturating_sub(1))),
+                (Some(slices), true) => {
+                    let proven = slices.iter().filter(|it| !it.is_harness_lag).count();
+                    let [least, most] = [proven, slices.len()].map(|it| count(it.saturating_sub(1)));
+                    Measurement::count(least).including(most)
+                }
                 _ => Measurement::Unresolved,
             },
             second_dip: self.second_dip(episode, slices.as_deref(), resolved),
             lost_user_seconds: self.lost(episode, slices.as_deref(), resolved),
-            goodput: goodput(
-                self.history,
-                episode,
-                &self.index,
-                self.baseline.map_or(0, |it| it.carried_over),
-            ),
+            goodput: goodput(self.history, episode, &self.index, self.baseline),
             amplification: amplification(self.context, self.class, self.members, self.samples, episode),
             bound_ms: 0.0,
             bounds_ms: BTreeMap::new(),
@@ -405,21 +407,28 @@ impl RowBuilder<'_> {
         Measurement::between(episode.effective, at, bound)
     }
 
-    /// Returns `earliest`, the time to impact that blames the system, with its upper limit at the first operation that is
-    /// bad even without the harness's lag. Without such an operation, there may have been no impact, so it is unresolved.
-    fn up_to_proven_impact(&self, episode: &Episode, earliest: Measurement) -> Measurement {
-        let (Some(baseline), Some(outages), Measurement::Value { value, below, .. }) =
-            (self.baseline, &self.outages, earliest)
-        else {
-            return earliest;
+    /// Returns the time to impact after a stall of the harness, given the `estimate` that blames the system.
+    ///
+    /// The interval starts with the first outage that a stall may hide. It ends with the first operation that is bad even
+    /// without the harness's lag. Without such an operation, there may have been no impact, so the time is unresolved.
+    fn impact_after_stall(&self, episode: &Episode, estimate: Measurement) -> Measurement {
+        let (Some(baseline), Some(outages)) = (self.baseline, &self.outages) else {
+            return estimate;
         };
-        let slices = self.slices(Blame::Harness, episode, outages);
+        let [slices, possible] = [Blame::Harness, Blame::System].map(|blame| self.slices(blame, episode, outages));
+        let since_effect = |at: Nanos| millis(at.since(episode.effective));
         let impacted = self.impacted(episode, baseline, &slices);
         let proofs = impacted.filter(|s| !baseline.is_harness_lag(s));
         let proven = proofs.map(|s| baseline.noticed_at(s).plus(s.lag).min(s.done)).min();
-        proven.map_or(Measurement::Unresolved, |at| {
-            Measurement::interval(value, below, millis(at.since(episode.effective)) - value)
-        })
+        let hidden = possible.first().filter(|it| it.is_harness_lag);
+        match (estimate, proven) {
+            (Measurement::Value { value, below, .. }, Some(at)) => {
+                let time = Measurement::interval(value, below, since_effect(at) - value);
+                hidden.map_or(time, |it| time.including(since_effect(it.from)))
+            }
+            (Measurement::None, _) if hidden.is_none() => Measurement::None,
+            _ => Measurement::Unresolved,
+        }
     }
 
     /// Returns the time from `origin` to the end of the episode's last outage.
@@ -468,7 +477,8 @@ impl RowBuilder<'_> {
             let harmed_from = inside[first]
                 .intended
                 .plus(inside[first].lag + baseline.normal_latency());
-            if has_lag(&inside[..first]) {
+            // The same holds at the start. An operation that was sent late proves nothing about the time before that.
+            if has_lag(&inside[..first]) || inside[first].lag > baseline.normal_latency() {
                 from = from.max(harmed_from);
             }
             if baseline.success >= 1.0 {
@@ -652,7 +662,11 @@ impl RowBuilder<'_> {
             return self.zero_impact(episode, healed, |shard| affects(episode, shard));
         }
         if let Some(ok) = self.successes_from(episode, healed).next() {
-            return self.time_to_success(episode, healed, ok);
+            // A success from before the heal may have been recorded after it, so a later one gives the upper limit.
+            let mut successes = self.successes_from(episode, healed);
+            let proof = successes.find(|s| s.sent.max(s.done.minus(s.lag)) >= healed);
+            let latest = proof.map_or(Measurement::Never, |it| self.time_to_success(episode, healed, it));
+            return self.time_to_success(episode, healed, ok).up_to(latest);
         }
         // Logins and the like may all have succeeded before the heal, which leaves nothing to wait for.
         let affected = self.samples.iter().filter(|s| is_affected(episode, s));

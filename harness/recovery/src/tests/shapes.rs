@@ -172,39 +172,106 @@ fn stall_of_the_harness_does_not_hide_an_outage_that_outlasts_it() {
     }
 }
 
-/// The harness stalls for 200 ms just after the fault, which refuses operations only 3 s later.
-#[test]
-fn stall_of_the_harness_is_no_proof_of_an_impact() {
-    let mut events = run(&[(5000, 9000)], &[(8000, 9000)]);
+/// Returns the rows of a run with the latency `limit`, whose harness does nothing during `stall`. An operation is
+/// refused if it is sent during one of the `outages`.
+fn with_stall(faults: &[(u64, u64)], outages: &[(u64, u64)], stall: (u64, u64), limit: &str) -> Vec<Row> {
+    let (from, to) = stall;
+    // The operations that are scheduled during the stall meet the state of the service at its end.
+    let is_down = outages.iter().any(|it| (it.0..it.1).contains(&to));
+    let parts = outages
+        .iter()
+        .flat_map(|it| [(it.0, it.1.min(from)), (it.0.max(to), it.1)]);
+    let seen: Vec<_> = parts.chain(is_down.then_some(stall)).filter(|it| it.0 < it.1).collect();
+    let mut events = run(faults, &seen);
     for event in &mut events {
-        if let Event::Op(op) = event
-            && (at(5000)..at(5200)).contains(&op.intended)
-        {
-            (op.sent, op.done) = (at(5200), at(5202));
+        if let Event::Op(op) = event {
+            let delayed = |time: Nanos| {
+                if (at(from)..at(to)).contains(&time) {
+                    at(to)
+                } else {
+                    time
+                }
+            };
+            let service = op.done.since(op.sent);
+            op.sent = delayed(op.sent);
+            op.done = delayed(op.sent.plus(service));
         }
     }
     events.sort_by_key(Event::at);
-    let rows = analyse(events);
-    for fault in ["run", "1-kill"] {
-        let impact = row(&rows, fault, "send", "all").time_to_impact_ms;
-        let is_covered = impact.low() < Some(200.0) && (Some(3000.0)..Some(3100.0)).contains(&impact.high());
-        assert!(is_covered, "{fault}: {impact:?}");
+    let mut script = Script::default();
+    script.plan.steady_state.require = synthetic::exprs(&["send.success >= 99.9%", &format!("send.p99 < {limit}")]);
+    rows(&History::new(script.header(), events))
+}
+
+#[test]
+fn intervals_cover_what_a_stall_of_the_harness_hides() {
+    let (fault, short) = (&[(5000, 8000)][..], &[(5000, 6000)][..]);
+    let (two, hidden_first) = (&[(5000, 5500), (7000, 7380)][..], &[(5000, 5200), (7000, 7500)][..]);
+    for (faults, outages, stall, metric, truth) in [
+        // A success from before the outage is recorded after the heal.
+        (
+            short,
+            &[(5985, 9000)][..],
+            (5981, 6010),
+            "time_to_first_success_after_heal",
+            3000.0,
+        ),
+        // The operations that would have been refused are sent after the outage.
+        (fault, &[(5000, 6000)], (5800, 6010), "goodput", 2.0 / 3.0),
+        (fault, two, (6990, 7390), "time_to_recover", 2380.0),
+        (fault, two, (6990, 7390), "downtime", 880.0),
+        (fault, two, (6990, 7390), "relapses", 1.0),
+        (fault, &[(5060, 5240)], (5020, 5250), "time_to_recover", 240.0),
+        (fault, hidden_first, (5000, 5210), "time_to_impact", 0.0),
+        // The operations that would have succeeded are sent during the outage.
+        (fault, &[(5300, 7000)], (4985, 5350), "downtime", 1700.0),
+        // The stall hides nothing.
+        (fault, &[(7000, 8000)], (5000, 5200), "time_to_impact", 2000.0),
+        (fault, &[(7000, 8000)], (5000, 5200), "relapses", 0.0),
+    ] {
+        // The stall makes operations exceed only the first limit.
+        for (fault, limit) in [("1-kill", "50ms"), ("1-kill", "1s"), ("run", "1s")] {
+            let rows = with_stall(faults, outages, stall, limit);
+            let measured = row(&rows, fault, "send", "all").metric(metric).unwrap();
+            let is_covered = measured.low() <= Some(truth) && Some(truth) <= measured.high();
+            assert!(
+                is_covered,
+                "{outages:?}, stall {stall:?}, limit {limit}: {metric} is {truth}, not {measured:?}"
+            );
+        }
     }
 }
 
-/// A sixth of the steady phase's successes are scheduled during the warm-up.
+/// The steady phase starts at 1 s, while operations of the warm-up are still in flight.
 #[test]
-fn harmless_fault_on_a_slow_service_has_a_goodput_of_one() {
-    let mut slow = script(&[]);
-    slow.service = Duration::from_millis(500);
-    slow.plan.steady_state.require = synthetic::exprs(&["send.p99 < 2s"]);
-    let faults = script(&[(5000, 8000)]).events().into_iter();
-    let mut events = slow.events();
-    events.extend(faults.filter(|event| matches!(event, Event::Fault(_))));
-    let rows = rows(&History::new(slow.header(), events));
-    let goodput = row(&rows, "1-kill", "send", "all").goodput;
-    assert_within_bound(&goodput, 1.0, "goodput");
-    assert!(goodput.bound() < Some(0.02), "{goodput:?}");
+fn steady_rate_of_goodput_has_the_operations_in_flight_but_no_backlog() {
+    let slow = Script {
+        service: Duration::from_millis(200),
+        ..script(&[])
+    };
+    let with_backlog = Script {
+        outages: vec![OutageSpec::ms(600, 1300, Effect::Stall)],
+        ..script(&[])
+    };
+    for mut service in [slow, with_backlog] {
+        service.plan.steady_state.require = synthetic::exprs(&["send.p99 < 2s"]);
+        let is_fault = |event: &Event| matches!(event, Event::Fault(_));
+        let mut events = service.events();
+        events.retain(|event| !is_fault(event));
+        events.extend(script(&[(5000, 8000)]).events().into_iter().filter(is_fault));
+        let rate = |window: std::ops::Range<Nanos>| {
+            let is_counted = |event: &&Event| matches!(event, Event::Op(op) if window.contains(&op.done));
+            events.iter().filter(is_counted).count() as f64 / millis(window.end.since(window.start))
+        };
+        let truth = match service.outages.is_empty() {
+            true => rate(at(5000)..at(8000)) / rate(synthetic::STEADY..service.disturb),
+            false => 1.0,
+        };
+        let rows = rows(&History::new(service.header(), events));
+        let goodput = row(&rows, "1-kill", "send", "all").goodput;
+        assert_within_bound(&goodput, truth, "goodput");
+        assert!(goodput.bound() < Some(0.02), "{goodput:?}");
+    }
 }
 
 #[test]
