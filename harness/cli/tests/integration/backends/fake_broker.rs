@@ -83,6 +83,8 @@ struct State {
     stored: Vec<ConsumedMessage>,
     held_back: Option<ConsumedMessage>,
     consumer: Option<mpsc::UnboundedSender<ConsumedMessage>>,
+    /// A put can arrive before the call that subscribes the consumer.
+    before_subscription: Vec<ConsumedMessage>,
     consumed: u64,
     /// By shard.
     leaders: BTreeMap<u32, String>,
@@ -92,7 +94,10 @@ struct State {
 
 impl State {
     fn deliver(&mut self, message: ConsumedMessage) {
-        self.consumer.as_ref().unwrap().send(message).unwrap();
+        match &self.consumer {
+            Some(consumer) => consumer.send(message).unwrap(),
+            None => self.before_subscription.push(message),
+        }
         self.consumed += 1;
     }
 }
@@ -268,7 +273,11 @@ impl Driver for Broker {
 
     async fn consume(&self, _: Request<ConsumeRequest>) -> Reply<Self::ConsumeStream> {
         let (messages, stream) = mpsc::unbounded_channel();
-        lock(&self.state).consumer = Some(messages);
+        let mut state = lock(&self.state);
+        for message in state.before_subscription.drain(..) {
+            messages.send(message).unwrap();
+        }
+        state.consumer = Some(messages);
         Ok(Response::new(Box::pin(UnboundedReceiverStream::new(stream).map(Ok))))
     }
 
