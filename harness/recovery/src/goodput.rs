@@ -74,8 +74,10 @@ fn goodput_ratio(
     let normal = baseline.map_or(Duration::MAX, |it| it.normal_latency());
     let scheduled = &samples.all[samples.count_before(during.0)..samples.count_before(during.1)];
     let is_moved = |s: &Sample<'_>| s.ok && (s.done.minus(s.lag)..=s.done).contains(&during.1);
+    let is_only_recorded_late =
+        |s: &Sample<'_>| s.ok && s.sent.since(s.intended) <= normal && s.latency() > s.lag.saturating_add(normal);
     let stalled = |is_counted: bool| {
-        let late = scheduled.iter().filter(|s| s.lag > normal);
+        let late = scheduled.iter().filter(|s| s.lag > normal && !is_only_recorded_late(s));
         of(count(
             late.filter(|s| (s.ok && s.done < during.1) == is_counted && !is_moved(s))
                 .count(),
