@@ -389,6 +389,22 @@ mod tests {
     }
 
     #[test]
+    fn gap_may_begin_before_its_opening_success_was_recorded() {
+        let refused = |at| (1100..2500).contains(&at);
+        let mut samples: Vec<_> = (0..5000)
+            .step_by(20)
+            .map(|at| sample(at, 1, !refused(at), 0, true, "s"))
+            .collect();
+        // The last success before the outage is recorded 300 ms late.
+        samples[54] = Sample {
+            lag: Duration::from_millis(300),
+            ..sample(1080, 301, true, 0, true, "s")
+        };
+        let gap = worst_gap(&episode(&[]), &samples);
+        assert!((1400.0..1600.0).contains(&gap.high().unwrap()), "{gap:?}");
+    }
+
+    #[test]
     fn probe_is_followed_across_handoff() {
         // The log is handed off and later handed back. The probe fails for 300 ms before the first handoff.
         let samples: Vec<_> = (0..5000)

@@ -74,8 +74,12 @@ fn goodput_ratio(
     let normal = baseline.map_or(Duration::MAX, |it| it.normal_latency());
     let scheduled = &samples.all[samples.count_before(during.0)..samples.count_before(during.1)];
     let is_moved = |s: &Sample<'_>| s.ok && (s.done.minus(s.lag)..=s.done).contains(&during.1);
-    let is_only_recorded_late =
-        |s: &Sample<'_>| s.ok && s.sent.since(s.intended) <= normal && s.latency() > s.lag.saturating_add(normal);
+    // Only its acknowledgement shows that the message of a delivery was sent on time.
+    let is_on_time = |s: &Sample<'_>| {
+        let reached = s.waiting_since.get().map(|at| at.max(s.sent));
+        reached.is_some_and(|at| at.since(s.intended) <= normal)
+    };
+    let is_only_recorded_late = |s: &Sample<'_>| s.ok && is_on_time(s) && baseline.is_some_and(|it| it.is_held(s));
     let stalled = |is_counted: bool| {
         let late = scheduled.iter().filter(|s| s.lag > normal && !is_only_recorded_late(s));
         of(count(
@@ -148,6 +152,32 @@ mod tests {
         assert!((late.value().unwrap() - 0.98).abs() < 1e-9, "{late:?}");
         assert!((late.value().unwrap() - 1.0).abs() <= late.bound().unwrap(), "{late:?}");
         assert!(on_time.bound().unwrap() < 0.005, "{on_time:?}");
+    }
+
+    /// The service delivers after 500 ms. A stall delays the messages of 400 ms, which might have been lost had
+    /// they been sent on time.
+    #[test]
+    fn slow_delivery_of_a_message_that_was_sent_late_widens_the_bound() {
+        let baseline = Baseline {
+            success_min: 0.999,
+            p99_max: Duration::from_secs(2),
+            success: 1.0,
+            p99: Duration::from_millis(1),
+            operations: 500,
+            carried_over: 0,
+        };
+        for (is_sent_late, least) in [(true, 0.94), (false, 1.0)] {
+            let mut all = samples(0, 15_000, 1, 1);
+            for sample in &mut all[600..640] {
+                (sample.lag, sample.done) = (at(6400).since(sample.intended), at(6900));
+                if is_sent_late {
+                    sample.waiting_since = Some(at(6401)).into();
+                }
+            }
+            let index = SampleIndex::new(&all);
+            let goodput = goodput_ratio(&index, Some(baseline), (at(0), at(5000)), (at(5000), at(10_000)));
+            assert!((least - 0.03..least).contains(&goodput.low().unwrap()), "{goodput:?}");
+        }
     }
 
     #[test]

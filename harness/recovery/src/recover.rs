@@ -171,6 +171,7 @@ fn rows_of_subset(
     let own = baseline.and_then(|it| outages(it.success_min));
     let (whole, pieces) = own.map(|it| (it.whole, it.pieces)).unzip();
     let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
+    let pieces = pieces.and_then(with_onsets);
     let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
     let faults = history.faults_of(&context.system.name);
     let mut effects: Vec<Nanos> = faults.filter_map(|it| it.effective).collect();
@@ -194,7 +195,7 @@ fn rows_of_subset(
             .map(|baseline| stalls(&samples, &baseline, &effects))
             .unwrap_or_default(),
         series: &series,
-        outages: pieces.and_then(with_onsets),
+        outages: pieces,
         outages_by_threshold: THRESHOLDS
             .iter()
             .filter_map(|(name, ratio)| Some((*name, *ratio, with_onsets(outages(*ratio)?.pieces)?)))

@@ -18,7 +18,7 @@ use crate::{
     goodput::goodput,
     lost_work::{OutageStats, lost},
     measurement::Measurement,
-    outage::{BLIP_MAX, OPERATIONS_MIN, Outage, WINDOW},
+    outage::{BLIP_MAX, OPERATIONS_MIN, Outage, UPTIME_MIN, WINDOW},
     row::Row,
     sample::{Members, Sample, count},
     sample_index::SampleIndex,
@@ -85,12 +85,13 @@ pub(crate) fn with_onsets(
 }
 
 /// Returns the start and length of the longest interruption after each fault that is too small to count as an outage.
-/// It may have been one, so it adds to the upper limit of the downtime. `fault_starts` must be sorted.
+/// That includes a short stall of the harness. The interruption may have been an outage, so it adds to the upper limit
+/// of the downtime. `fault_starts` must be sorted.
 pub(crate) fn tolerated(
     samples: &[Sample<'_>],
     baseline: &Baseline,
     series: &Series<'_>,
-    outages: &[Outage],
+    outages: &[(Outage, Option<Nanos>)],
     fault_starts: &[Nanos],
 ) -> Vec<(Nanos, Duration)> {
     let mut end = 0;
@@ -102,19 +103,27 @@ pub(crate) fn tolerated(
     });
     let starved = series.all().iter().filter(|it| baseline.is_bad(it.first));
     let starved = starved.map(|it| (it.first.intended, it.to.since(it.from)));
+    let outside = failures.chain(starved).filter_map(|(at, length)| {
+        let is_outside = next_start(outages, at, |(it, _)| (it.from, it.to)).is_none_or(|from| from > at);
+        // What lies in an outage is counted there.
+        let end = at.plus(length);
+        let later = outages[outages.partition_point(|(it, _)| it.from <= at)..].iter();
+        let overlaps = later.map(|(it, _)| it).take_while(|it| it.from < end);
+        let overlap = overlaps.map(|it| it.end(end).min(end).since(it.from)).sum();
+        is_outside.then(|| (at, length.saturating_sub(overlap)))
+    });
+    let proven: Vec<&Outage> = outages.iter().filter_map(|(it, onset)| onset.map(|_| it)).collect();
+    let short_stall = baseline.normal_latency()..=BLIP_MAX;
+    let stalled = samples.iter().filter(|s| short_stall.contains(&s.lag));
+    let stalled = stalled.map(|s| (s.intended, s.lag));
+    let stalled =
+        stalled.filter(|(at, _)| next_start(&proven, *at, |it| (it.from, it.to)).is_none_or(|from| from > *at));
     let mut longest: BTreeMap<usize, (Nanos, Duration)> = BTreeMap::new();
-    for (at, length) in failures.chain(starved) {
-        if next_start(outages, at, |it| (it.from, it.to)).is_none_or(|from| from > at) {
-            // What lies in an outage is counted there.
-            let end = at.plus(length);
-            let later = &outages[outages.partition_point(|it| it.from <= at)..];
-            let overlaps = later.iter().take_while(|it| it.from < end);
-            let length = length.saturating_sub(overlaps.map(|it| it.end(end).min(end).since(it.from)).sum());
-            let known = longest
-                .entry(fault_starts.partition_point(|start| *start <= at))
-                .or_default();
-            *known = std::cmp::max_by_key(*known, (at, length), |it| it.1);
-        }
+    for (at, length) in outside.chain(stalled) {
+        let known = longest
+            .entry(fault_starts.partition_point(|start| *start <= at))
+            .or_default();
+        *known = std::cmp::max_by_key(*known, (at, length), |it| it.1);
     }
     longest.into_values().collect()
 }
@@ -163,6 +172,29 @@ struct OutageSlice {
     to_bound: u64,
     /// Whether the harness's lag is enough to explain all its bad operations.
     is_harness_lag: bool,
+}
+
+/// The interruption of service whose end gives `time_to_first_success`.
+#[derive(Clone, Copy, Default)]
+struct Interruption<'a> {
+    /// `None` until an interruption is found.
+    length: Option<Duration>,
+    /// The first success afterwards, if there was one.
+    ended_by: Option<&'a Sample<'a>>,
+    /// Whether [`OPERATIONS_MIN`] good operations in a row have followed.
+    is_over: bool,
+}
+
+impl Interruption<'_> {
+    /// Returns whether a later interruption of this `length` takes its place. `is_active` says whether the later one
+    /// began before the heal.
+    fn yields_to(&self, length: Duration, is_active: bool) -> bool {
+        match self.length {
+            None => is_active || length > BLIP_MAX,
+            // A few errors at the start of a shutdown must not hide the outage that follows.
+            Some(own) => is_active && length > (2 * own).max(if self.is_over { BLIP_MAX } else { PARTIAL_GAP_MAX }),
+        }
+    }
 }
 
 /// Raises the upper limits of the metrics that depend on outages to those in `worst`.
@@ -230,18 +262,11 @@ impl RowBuilder<'_> {
             .is_some_and(|baseline| inside.any(|s| baseline.is_harness_lag(s)))
     }
 
-    /// Returns the [`stalls`] during the episode, as the outages that they may hide.
-    fn stalls_during(&self, episode: &Episode) -> impl Iterator<Item = OutageSlice> {
+    /// Returns the [`stalls`] during the episode, clipped to start at its effect.
+    fn stalls_during(&self, episode: &Episode) -> impl Iterator<Item = Range<Nanos>> {
         let later = &self.stalls[self.stalls.partition_point(|it| it.end <= episode.effective)..];
         let during = later.iter().take_while(|it| it.start < episode.horizon);
-        during.map(|it| OutageSlice {
-            from: it.start.max(episode.effective),
-            to: Some(it.end),
-            from_bound: 0,
-            edge_bound: 0,
-            to_bound: 0,
-            is_harness_lag: true,
-        })
+        during.map(|it| it.start.max(episode.effective)..it.end)
     }
 
     /// Returns the operations that were scheduled during `outage`.
@@ -295,7 +320,8 @@ impl RowBuilder<'_> {
             relapses: match (&slices, resolved) {
                 (Some(slices), true) => {
                     let proven = slices.iter().filter(|it| !it.is_harness_lag).count();
-                    let [least, most] = [proven, slices.len()].map(|it| count(it.saturating_sub(1)));
+                    let possible = slices.iter().map(|it| 1 + self.hidden_pauses(it)).sum();
+                    let [least, most] = [proven, possible].map(|it| count(it.saturating_sub(1)));
                     Measurement::count(least).including(most)
                 }
                 _ => Measurement::Unresolved,
@@ -558,13 +584,57 @@ impl RowBuilder<'_> {
             }
         }
         for stall in self.stalls_during(episode).filter(|_| blame == Blame::System) {
-            let next = slices.partition_point(|it| it.to.is_some_and(|to| to <= stall.from));
-            let is_apart = |it: &OutageSlice| stall.to < Some(Nanos(it.from.0.saturating_sub(it.from_bound)));
-            if slices.get(next).is_none_or(is_apart) {
-                slices.insert(next, stall);
-            }
+            self.add_stall(&mut slices, stall);
         }
         slices
+    }
+
+    /// Adds the outage that `stall` may hide to the sorted `slices`. The bounds of its neighbours grow to include the
+    /// stall, unless the pause in between would count as uptime.
+    fn add_stall(&self, slices: &mut Vec<OutageSlice>, stall: Range<Nanos>) {
+        let is_uptime = |from: Nanos, to: Nanos| {
+            let mut effects = self.history.faults_of(&self.system.name).filter_map(|it| it.effective);
+            to.since(from) >= UPTIME_MIN || (from < to && effects.any(|at| (from..=to.plus(BLIP_MAX)).contains(&at)))
+        };
+        let is_after = |it: &OutageSlice| stall.end.0 < it.from.0.saturating_sub(it.from_bound);
+        let next = slices.partition_point(|it| it.to.is_some_and(|to| to <= stall.start));
+        let is_apart = slices.get(next).is_none_or(is_after);
+        for slice in slices.iter_mut() {
+            let to = slice.to.unwrap_or(Nanos(u64::MAX));
+            if is_uptime(to, stall.start) || (is_after(slice) && is_uptime(stall.end, slice.from)) {
+                continue;
+            }
+            let earlier = slice.from.0.saturating_sub(stall.start.0);
+            slice.from_bound = slice.from_bound.max(earlier);
+            slice.edge_bound = slice.edge_bound.max(earlier);
+            slice.to_bound = slice.to_bound.max(stall.end.0.saturating_sub(to.0));
+        }
+        if is_apart {
+            let hidden = OutageSlice {
+                from: stall.start,
+                to: Some(stall.end),
+                from_bound: 0,
+                edge_bound: 0,
+                to_bound: 0,
+                is_harness_lag: true,
+            };
+            slices.insert(next, hidden);
+        }
+    }
+
+    /// Returns how many pauses inside `slice` may have been long enough to count as uptime, but for a stall of the harness.
+    fn hidden_pauses(&self, slice: &OutageSlice) -> usize {
+        let Some(baseline) = self.baseline else { return 0 };
+        let (mut pauses, mut last_harmed, mut has_stalled) = (0, None, false);
+        for sample in self.between(slice.from, slice.to.unwrap_or(Nanos(u64::MAX))) {
+            has_stalled |= sample.lag > baseline.normal_latency();
+            if baseline.is_bad(sample) && !baseline.is_harness_lag(sample) {
+                let pause = last_harmed.map(|at| sample.intended.plus(sample.lag).since(at));
+                pauses += usize::from(has_stalled && pause >= Some(UPTIME_MIN));
+                (last_harmed, has_stalled) = (Some(sample.intended), false);
+            }
+        }
+        pauses
     }
 
     /// Returns the time from the effect to the success that ends the fault's interruption of service.
@@ -590,11 +660,14 @@ impl RowBuilder<'_> {
                 && !episode.superseded(baseline.onset(s))
         };
         let mut successes = self.successes_from(episode, episode.effective).peekable();
-        let mut interruption: Option<(Duration, Option<&Sample<'_>>)> = None;
-        let (mut good_in_a_row, mut recovered) = (0, false);
+        // The second choice assumes that the harness's lag has made each earlier interruption look longer than it was.
+        let mut choices = [Interruption::default(); 2];
+        let mut good_in_a_row = 0;
         for sample in candidates.iter().filter(|s| is_affected(episode, s)) {
             good_in_a_row = if baseline.is_bad(sample) { 0 } else { good_in_a_row + 1 };
-            recovered |= good_in_a_row >= OPERATIONS_MIN;
+            for choice in &mut choices {
+                choice.is_over |= good_in_a_row >= OPERATIONS_MIN;
+            }
             // A stall of the harness must not take the place of the interruption that follows it.
             let is_excused = blame == Blame::Harness && baseline.is_harness_lag(sample);
             if !baseline.is_bad(sample) || is_excused || !harmed(sample) {
@@ -605,21 +678,32 @@ impl RowBuilder<'_> {
             let ok = successes.peek().copied();
             let length = ok.map_or(self.history.load_end(), |ok| ok.done).since(from);
             let active = direct(sample) || episode.healed.is_none_or(|healed| from < healed);
-            let counts = match interruption {
-                None => active || length > BLIP_MAX,
-                // A few errors at the start of a shutdown must not hide the outage that follows.
-                Some((earlier, _)) => {
-                    active && length > (2 * earlier).max(if recovered { BLIP_MAX } else { PARTIAL_GAP_MAX })
-                }
+            let lag = || {
+                let served = self.between(from, from.plus(length)).iter().filter(|s| s.ok);
+                sample.lag + served.map(|s| s.lag).max().unwrap_or_default()
             };
-            if counts {
-                (interruption, recovered) = (Some((length, ok)), false);
+            for (choice, is_shortened) in choices.iter_mut().zip([false, true]) {
+                if choice.yields_to(length, active) {
+                    *choice = Interruption {
+                        length: Some(if is_shortened {
+                            length.saturating_sub(lag())
+                        } else {
+                            length
+                        }),
+                        ended_by: ok,
+                        is_over: false,
+                    };
+                }
             }
         }
-        match interruption {
-            None => self.zero_impact(episode, episode.effective, |shard| affects(episode, shard)),
-            Some((_, None)) => Measurement::Never,
-            Some((_, Some(ok))) => self.time_to_success(episode, episode.effective, ok),
+        let time = |choice: Interruption<'_>| match (choice.length, choice.ended_by) {
+            (None, _) => self.zero_impact(episode, episode.effective, |shard| affects(episode, shard)),
+            (_, None) => Measurement::Never,
+            (_, Some(ok)) => self.time_to_success(episode, episode.effective, ok),
+        };
+        match choices {
+            [seen, latest] if seen.ended_by == latest.ended_by => time(seen),
+            [seen, latest] => time(seen).up_to(time(latest)),
         }
     }
 

@@ -557,7 +557,7 @@ expect:
                     2.0 * (fault.election?.replica_catch_up + 2.0 * STATUS_GAP),
                 );
             }
-            "goodput" => return self.goodput(log, index).filter(|_| class != "deliver"),
+            "goodput" => return self.goodput(log, class, index),
             _ => {}
         }
         let is_delivery = class == "deliver";
@@ -688,11 +688,19 @@ expect:
         self.kind != Kind::Server || self.nodes == 1
     }
 
-    /// Returns the rate of the target's acknowledgements during a fault, relative to that in the steady phase.
-    fn goodput(&self, log: &Log, index: usize) -> Option<Truth> {
+    /// Returns the rate of the target's acknowledgements or deliveries during a fault, relative to that in the steady
+    /// phase.
+    fn goodput(&self, log: &Log, class: &str, index: usize) -> Option<Truth> {
+        let succeeded = |it: &Served| {
+            if class == "deliver" {
+                it.delivered
+            } else {
+                it.acknowledged
+            }
+        };
         let rate = |from: f64, to: f64| {
-            let acknowledged = log.served.iter().filter_map(|it| it.acknowledged);
-            acknowledged.filter(|at| (from..to).contains(at)).count() as f64 / (to - from)
+            let successes = log.served.iter().filter_map(succeeded);
+            successes.filter(|at| (from..to).contains(at)).count() as f64 / (to - from)
         };
         let (from, to) = (log.injected[index], log.healed[index]);
         let ratio = rate(from, to) / rate(log.steady.0, log.steady.1);

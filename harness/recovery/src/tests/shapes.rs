@@ -223,6 +223,38 @@ fn intervals_cover_what_a_stall_of_the_harness_hides() {
         (fault, two, (6990, 7390), "relapses", 1.0),
         (fault, &[(5060, 5240)], (5020, 5250), "time_to_recover", 240.0),
         (fault, hidden_first, (5000, 5210), "time_to_impact", 0.0),
+        // A pause of less than a second counts as downtime, so a hidden outage would extend its neighbour.
+        (fault, &[(5000, 5100), (5500, 5650)], (4950, 5250), "downtime", 650.0),
+        (fault, &[(5000, 5600), (5900, 6200)], (5850, 6250), "downtime", 1200.0),
+        // The stall ends just before the next outage.
+        (fault, &[(5620, 5900), (5905, 7000)], (5600, 5900), "downtime", 1380.0),
+        (
+            fault,
+            &[(5620, 5900), (5905, 7000)],
+            (5600, 5900),
+            "time_to_impact",
+            620.0,
+        ),
+        // A short stall hides a short outage.
+        (fault, &[(5000, 5500), (7010, 7190)], (7000, 7200), "downtime", 680.0),
+        // The stall makes a pause look shorter than a second.
+        (fault, &[(5000, 5700), (6950, 7400)], (6600, 6980), "relapses", 1.0),
+        (fault, &[(5000, 5700), (6850, 7400)], (6650, 6860), "relapses", 1.0),
+        // The stall makes the first outage look more than half as long as the second.
+        (
+            fault,
+            &[(5000, 5200), (7000, 7800)],
+            (5140, 5530),
+            "time_to_first_success",
+            2800.0,
+        ),
+        (
+            fault,
+            &[(5600, 5700), (7000, 7500)],
+            (5440, 5650),
+            "time_to_first_success",
+            2500.0,
+        ),
         // The operations that would have succeeded are sent during the outage.
         (fault, &[(5300, 7000)], (4985, 5350), "downtime", 1700.0),
         // The stall hides nothing.
@@ -234,12 +266,32 @@ fn intervals_cover_what_a_stall_of_the_harness_hides() {
             let rows = with_stall(faults, outages, stall, limit);
             let measured = row(&rows, fault, "send", "all").metric(metric).unwrap();
             let is_covered = measured.low() <= Some(truth) && Some(truth) <= measured.high();
+            let most = match metric {
+                "goodput" => truth + 0.2,
+                "relapses" => truth + 1.0,
+                // Only the second outage is proven.
+                "time_to_impact" if outages == hidden_first => 2010.0,
+                _ => truth + 1100.0,
+            };
             assert!(
-                is_covered,
+                is_covered && measured.high() <= Some(most),
                 "{outages:?}, stall {stall:?}, limit {limit}: {metric} is {truth}, not {measured:?}"
             );
         }
     }
+}
+
+#[test]
+fn unproven_impact_of_the_first_fault_leaves_that_of_the_run_unresolved() {
+    let faults = [(5000, 6000), (9000, 10_000)];
+    let rows = with_stall(&faults, &[(5010, 5190), faults[1]], (5000, 5200), "1s");
+    for fault in ["1-kill", "run"] {
+        assert_eq!(
+            row(&rows, fault, "send", "all").time_to_impact_ms,
+            Measurement::Unresolved
+        );
+    }
+    expect(&rows, "2-kill", "send.time_to_impact", 0.0);
 }
 
 /// The steady phase starts at 1 s, while operations of the warm-up are still in flight.
