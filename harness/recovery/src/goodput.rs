@@ -80,17 +80,26 @@ fn goodput_ratio(
         reached.is_some_and(|at| at.since(s.intended) <= normal)
     };
     let is_only_recorded_late = |s: &Sample<'_>| s.ok && is_on_time(s) && baseline.is_some_and(|it| it.is_held(s));
-    let stalled = |is_counted: bool| {
-        let late = scheduled.iter().filter(|s| s.lag > normal && !is_only_recorded_late(s));
-        of(count(
-            late.filter(|s| (s.ok && s.done < during.1) == is_counted && !is_moved(s))
-                .count(),
-        ))
-    };
+    let (mut stalled_until, mut counted, mut uncounted) = (Nanos(0), 0, 0);
+    for sample in scheduled
+        .iter()
+        .filter(|s| !s.lag.is_zero() && !is_only_recorded_late(s))
+    {
+        if sample.lag > normal {
+            stalled_until = stalled_until.max(sample.intended.plus(sample.lag));
+        }
+        // The last operations of a stall have little lag, but are delayed too.
+        if sample.intended < stalled_until && !is_moved(sample) {
+            match sample.ok && sample.done < during.1 {
+                true => counted += 1,
+                false => uncounted += 1,
+            }
+        }
+    }
     Measurement::Value {
         value: rounded(value),
-        below: rounded(bound + stalled(true)),
-        above: rounded(bound + stalled(false)),
+        below: rounded(bound + of(count(counted))),
+        above: rounded(bound + of(count(uncounted))),
     }
 }
 

@@ -27,6 +27,7 @@ mod row;
 mod row_builder;
 mod sample;
 mod sample_index;
+mod stall;
 mod starvation;
 mod status;
 #[cfg(test)]

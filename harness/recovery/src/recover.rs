@@ -17,9 +17,10 @@ use crate::{
     outage::{Outage, Outages, PrefixSums},
     replica_catch_up::{Commits, replica_catch_up},
     row::Row,
-    row_builder::{RowBuilder, SharedMetrics, is_dense, stalls, tolerated, with_onsets},
+    row_builder::{RowBuilder, SharedMetrics, is_dense, is_in_proven_outage, tolerated, with_onsets},
     sample::{ALL_CLIENTS, Members, Sampler, groups},
     sample_index::SampleIndex,
+    stall::Stalls,
     starvation::Series,
     status::{Elections, OpenSessions, StatusContext, elections, sessions_back},
 };
@@ -171,11 +172,15 @@ fn rows_of_subset(
     let own = baseline.and_then(|it| outages(it.success_min));
     let (whole, pieces) = own.map(|it| (it.whole, it.pieces)).unzip();
     let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
-    let pieces = pieces.and_then(with_onsets);
     let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
     let faults = history.faults_of(&context.system.name);
     let mut effects: Vec<Nanos> = faults.filter_map(|it| it.effective).collect();
     effects.sort_unstable();
+    let tolerated = baseline
+        .zip(pieces.as_deref())
+        .map(|(baseline, pieces)| tolerated(&samples, &baseline, &series, pieces, starts));
+    let own = pieces.and_then(with_onsets);
+    let is_in_outage = |at| is_in_proven_outage(own.as_deref().unwrap_or_default(), at);
     let builder = RowBuilder {
         history,
         system: context.system,
@@ -187,15 +192,12 @@ fn rows_of_subset(
         users: users.len(),
         backlog,
         unevaluated: sums.as_ref().map(PrefixSums::unevaluated).unwrap_or_default(),
-        tolerated: baseline
-            .zip(pieces.as_deref())
-            .map(|(baseline, pieces)| tolerated(&samples, &baseline, &series, pieces, starts))
-            .unwrap_or_default(),
+        tolerated: tolerated.unwrap_or_default(),
         stalls: baseline
-            .map(|baseline| stalls(&samples, &baseline, &effects))
+            .map(|baseline| Stalls::of(&samples, &baseline, &effects, is_in_outage))
             .unwrap_or_default(),
         series: &series,
-        outages: pieces,
+        outages: own,
         outages_by_threshold: THRESHOLDS
             .iter()
             .filter_map(|(name, ratio)| Some((*name, *ratio, with_onsets(outages(*ratio)?.pieces)?)))

@@ -22,6 +22,7 @@ use crate::{
     row::Row,
     sample::{Members, Sample, count},
     sample_index::SampleIndex,
+    stall::Stalls,
     starvation::Series,
     status::StatusContext,
     thinning::{Totals, count_between},
@@ -50,8 +51,7 @@ pub(crate) struct RowBuilder<'a> {
     pub(crate) series: &'a Series<'a>,
     /// See [`tolerated`].
     pub(crate) tolerated: Vec<(Nanos, Duration)>,
-    /// See [`stalls`].
-    pub(crate) stalls: Vec<Range<Nanos>>,
+    pub(crate) stalls: Stalls,
     /// The scheduled times of the bad operations that no window covers.
     pub(crate) unevaluated: Vec<Nanos>,
     pub(crate) outages_by_threshold: Vec<(&'static str, f64, Outages)>,
@@ -85,13 +85,12 @@ pub(crate) fn with_onsets(
 }
 
 /// Returns the start and length of the longest interruption after each fault that is too small to count as an outage.
-/// That includes a short stall of the harness. The interruption may have been an outage, so it adds to the upper limit
-/// of the downtime. `fault_starts` must be sorted.
+/// It may have been one, so it adds to the upper limit of the downtime. `fault_starts` must be sorted.
 pub(crate) fn tolerated(
     samples: &[Sample<'_>],
     baseline: &Baseline,
     series: &Series<'_>,
-    outages: &[(Outage, Option<Nanos>)],
+    outages: &[Outage],
     fault_starts: &[Nanos],
 ) -> Vec<(Nanos, Duration)> {
     let mut end = 0;
@@ -103,49 +102,27 @@ pub(crate) fn tolerated(
     });
     let starved = series.all().iter().filter(|it| baseline.is_bad(it.first));
     let starved = starved.map(|it| (it.first.intended, it.to.since(it.from)));
-    let outside = failures.chain(starved).filter_map(|(at, length)| {
-        let is_outside = next_start(outages, at, |(it, _)| (it.from, it.to)).is_none_or(|from| from > at);
-        // What lies in an outage is counted there.
-        let end = at.plus(length);
-        let later = outages[outages.partition_point(|(it, _)| it.from <= at)..].iter();
-        let overlaps = later.map(|(it, _)| it).take_while(|it| it.from < end);
-        let overlap = overlaps.map(|it| it.end(end).min(end).since(it.from)).sum();
-        is_outside.then(|| (at, length.saturating_sub(overlap)))
-    });
-    let proven: Vec<&Outage> = outages.iter().filter_map(|(it, onset)| onset.map(|_| it)).collect();
-    let short_stall = baseline.normal_latency()..=BLIP_MAX;
-    let stalled = samples.iter().filter(|s| short_stall.contains(&s.lag));
-    let stalled = stalled.map(|s| (s.intended, s.lag));
-    let stalled =
-        stalled.filter(|(at, _)| next_start(&proven, *at, |it| (it.from, it.to)).is_none_or(|from| from > *at));
     let mut longest: BTreeMap<usize, (Nanos, Duration)> = BTreeMap::new();
-    for (at, length) in outside.chain(stalled) {
-        let known = longest
-            .entry(fault_starts.partition_point(|start| *start <= at))
-            .or_default();
-        *known = std::cmp::max_by_key(*known, (at, length), |it| it.1);
+    for (at, length) in failures.chain(starved) {
+        if next_start(outages, at, |it| (it.from, it.to)).is_none_or(|from| from > at) {
+            // What lies in an outage is counted there.
+            let end = at.plus(length);
+            let later = &outages[outages.partition_point(|it| it.from <= at)..];
+            let overlaps = later.iter().take_while(|it| it.from < end);
+            let length = length.saturating_sub(overlaps.map(|it| it.end(end).min(end).since(it.from)).sum());
+            let known = longest
+                .entry(fault_starts.partition_point(|start| *start <= at))
+                .or_default();
+            *known = std::cmp::max_by_key(*known, (at, length), |it| it.1);
+        }
     }
     longest.into_values().collect()
 }
 
-/// Returns the stalls of the harness that may hide a whole outage, in order, even if they make no operation exceed the
-/// latency limit. These are the stalls longer than [`BLIP_MAX`], and all stalls just after one of the sorted `effects`.
-pub(crate) fn stalls(samples: &[Sample<'_>], baseline: &Baseline, effects: &[Nanos]) -> Vec<Range<Nanos>> {
-    let (normal, mut stalls) = (baseline.normal_latency(), Vec::<Range<Nanos>>::new());
-    for pair in samples.windows(2).filter(|pair| pair[1].lag > normal) {
-        let (previous, late) = (&pair[0], &pair[1]);
-        let earliest = late.intended.minus(BLIP_MAX);
-        let effect = effects[..effects.partition_point(|at| *at <= late.intended)].last();
-        let effect = effect.copied().filter(|at| *at >= earliest);
-        if effect.is_some() || late.lag > BLIP_MAX {
-            let stall = previous.intended.max(effect.unwrap_or(earliest))..late.intended.plus(late.lag);
-            match stalls.last_mut() {
-                Some(last) if stall.start <= last.end => last.end = last.end.max(stall.end),
-                _ => stalls.push(stall),
-            }
-        }
-    }
-    stalls
+/// Returns whether `at` lies in one of the `outages` that the harness's lag does not explain.
+pub(crate) fn is_in_proven_outage(outages: &[(Outage, Option<Nanos>)], at: Nanos) -> bool {
+    let begun = outages[..outages.partition_point(|(it, _)| it.from <= at)].last();
+    begun.is_some_and(|(it, onset)| onset.is_some() && it.to.is_none_or(|to| at < to))
 }
 
 /// Returns whether the average window of the episode has enough operations to be evaluated.
@@ -185,7 +162,15 @@ struct Interruption<'a> {
     is_over: bool,
 }
 
-impl Interruption<'_> {
+impl<'a> Interruption<'a> {
+    const fn new(length: Duration, ended_by: Option<&'a Sample<'a>>) -> Self {
+        Self {
+            length: Some(length),
+            ended_by,
+            is_over: false,
+        }
+    }
+
     /// Returns whether a later interruption of this `length` takes its place. `is_active` says whether the later one
     /// began before the heal.
     fn yields_to(&self, length: Duration, is_active: bool) -> bool {
@@ -213,6 +198,7 @@ fn raise_upper_limits(row: &mut Row, worst: &Row) {
         (&mut row.time_to_full_recovery_ms, worst.time_to_full_recovery_ms),
         (&mut row.downtime_ms, worst.downtime_ms),
         (&mut row.relapses, worst.relapses),
+        (&mut row.second_dip, worst.second_dip),
         (&mut row.lost_user_seconds, worst.lost_user_seconds),
     ] {
         *own = own.up_to(worst);
@@ -262,9 +248,10 @@ impl RowBuilder<'_> {
             .is_some_and(|baseline| inside.any(|s| baseline.is_harness_lag(s)))
     }
 
-    /// Returns the [`stalls`] during the episode, clipped to start at its effect.
+    /// Returns the stalls during the episode that count as a possible outage, clipped to start at its effect.
     fn stalls_during(&self, episode: &Episode) -> impl Iterator<Item = Range<Nanos>> {
-        let later = &self.stalls[self.stalls.partition_point(|it| it.end <= episode.effective)..];
+        let stalls = &self.stalls.as_outages;
+        let later = &stalls[stalls.partition_point(|it| it.end <= episode.effective)..];
         let during = later.iter().take_while(|it| it.start < episode.horizon);
         during.map(|it| it.start.max(episode.effective)..it.end)
     }
@@ -326,7 +313,7 @@ impl RowBuilder<'_> {
                 }
                 _ => Measurement::Unresolved,
             },
-            second_dip: self.second_dip(episode, slices.as_deref(), resolved),
+            second_dip: self.second_dip(blame, episode, slices.as_deref(), resolved),
             lost_user_seconds: self.lost(episode, slices.as_deref(), resolved),
             goodput: goodput(self.history, episode, &self.index, self.baseline),
             amplification: amplification(self.context, self.class, self.members, self.samples, episode),
@@ -589,19 +576,21 @@ impl RowBuilder<'_> {
         slices
     }
 
+    /// Returns whether a pause between two outages keeps them apart: it lasts for [`UPTIME_MIN`], or a fault ends it.
+    fn is_uptime(&self, from: Nanos, to: Nanos) -> bool {
+        let mut effects = self.history.faults_of(&self.system.name).filter_map(|it| it.effective);
+        to.since(from) >= UPTIME_MIN || (from < to && effects.any(|at| (from..=to.plus(BLIP_MAX)).contains(&at)))
+    }
+
     /// Adds the outage that `stall` may hide to the sorted `slices`. The bounds of its neighbours grow to include the
     /// stall, unless the pause in between would count as uptime.
     fn add_stall(&self, slices: &mut Vec<OutageSlice>, stall: Range<Nanos>) {
-        let is_uptime = |from: Nanos, to: Nanos| {
-            let mut effects = self.history.faults_of(&self.system.name).filter_map(|it| it.effective);
-            to.since(from) >= UPTIME_MIN || (from < to && effects.any(|at| (from..=to.plus(BLIP_MAX)).contains(&at)))
-        };
         let is_after = |it: &OutageSlice| stall.end.0 < it.from.0.saturating_sub(it.from_bound);
         let next = slices.partition_point(|it| it.to.is_some_and(|to| to <= stall.start));
         let is_apart = slices.get(next).is_none_or(is_after);
         for slice in slices.iter_mut() {
             let to = slice.to.unwrap_or(Nanos(u64::MAX));
-            if is_uptime(to, stall.start) || (is_after(slice) && is_uptime(stall.end, slice.from)) {
+            if self.is_uptime(to, stall.start) || (is_after(slice) && self.is_uptime(stall.end, slice.from)) {
                 continue;
             }
             let earlier = slice.from.0.saturating_sub(stall.start.0);
@@ -622,16 +611,21 @@ impl RowBuilder<'_> {
         }
     }
 
-    /// Returns how many pauses inside `slice` may have been long enough to count as uptime, but for a stall of the harness.
+    /// Returns how many pauses inside `slice` may have counted as uptime, but for a stall of the harness.
     fn hidden_pauses(&self, slice: &OutageSlice) -> usize {
         let Some(baseline) = self.baseline else { return 0 };
-        let (mut pauses, mut last_harmed, mut has_stalled) = (0, None, false);
+        let normal = baseline.normal_latency();
+        // Until when the service is known to have been down, and whether the harness has stalled since then.
+        let (mut pauses, mut down_until, mut has_stalled) = (0, None, false);
         for sample in self.between(slice.from, slice.to.unwrap_or(Nanos(u64::MAX))) {
-            has_stalled |= sample.lag > baseline.normal_latency();
+            has_stalled |= sample.lag > normal;
             if baseline.is_bad(sample) && !baseline.is_harness_lag(sample) {
-                let pause = last_harmed.map(|at| sample.intended.plus(sample.lag).since(at));
-                pauses += usize::from(has_stalled && pause >= Some(UPTIME_MIN));
-                (last_harmed, has_stalled) = (Some(sample.intended), false);
+                let sent = sample.intended.plus(sample.lag);
+                let is_pause = has_stalled && down_until.is_some_and(|from| self.is_uptime(from, sent));
+                pauses += usize::from(is_pause);
+                // The other operations of the same stall must not count the pause again.
+                let known = if is_pause { sent } else { sample.intended.plus(normal) };
+                (down_until, has_stalled) = (down_until.max(Some(known)), false);
             }
         }
         pauses
@@ -660,14 +654,13 @@ impl RowBuilder<'_> {
                 && !episode.superseded(baseline.onset(s))
         };
         let mut successes = self.successes_from(episode, episode.effective).peekable();
-        // The second choice assumes that the harness's lag has made each earlier interruption look longer than it was.
-        let mut choices = [Interruption::default(); 2];
-        let mut good_in_a_row = 0;
+        // `latest` is the choice if stalls of the harness have made earlier interruptions look longer than they were.
+        let (mut seen, mut latest, mut good_in_a_row) = (Interruption::default(), Interruption::default(), 0);
+        let first_stall = self.stalls_during(episode).next();
         for sample in candidates.iter().filter(|s| is_affected(episode, s)) {
             good_in_a_row = if baseline.is_bad(sample) { 0 } else { good_in_a_row + 1 };
-            for choice in &mut choices {
-                choice.is_over |= good_in_a_row >= OPERATIONS_MIN;
-            }
+            seen.is_over |= good_in_a_row >= OPERATIONS_MIN;
+            latest.is_over |= good_in_a_row >= OPERATIONS_MIN || sample.lag > baseline.normal_latency();
             // A stall of the harness must not take the place of the interruption that follows it.
             let is_excused = blame == Blame::Harness && baseline.is_harness_lag(sample);
             if !baseline.is_bad(sample) || is_excused || !harmed(sample) {
@@ -678,21 +671,16 @@ impl RowBuilder<'_> {
             let ok = successes.peek().copied();
             let length = ok.map_or(self.history.load_end(), |ok| ok.done).since(from);
             let active = direct(sample) || episode.healed.is_none_or(|healed| from < healed);
-            let lag = || {
+            if seen.yields_to(length, active) {
+                seen = Interruption::new(length, ok);
+            }
+            if latest.yields_to(length, active) {
                 let served = self.between(from, from.plus(length)).iter().filter(|s| s.ok);
-                sample.lag + served.map(|s| s.lag).max().unwrap_or_default()
-            };
-            for (choice, is_shortened) in choices.iter_mut().zip([false, true]) {
-                if choice.yields_to(length, active) {
-                    *choice = Interruption {
-                        length: Some(if is_shortened {
-                            length.saturating_sub(lag())
-                        } else {
-                            length
-                        }),
-                        ended_by: ok,
-                        is_over: false,
-                    };
+                let lag = sample.lag + served.map(|s| s.lag).max().unwrap_or_default();
+                latest = Interruption::new(length.saturating_sub(lag), ok);
+                // Such a stall may hide a short interruption that came first, and that any later one would replace.
+                if length <= PARTIAL_GAP_MAX && first_stall.as_ref().is_some_and(|it| it.end < from) {
+                    (latest.length, latest.is_over) = (Some(Duration::ZERO), true);
                 }
             }
         }
@@ -701,9 +689,9 @@ impl RowBuilder<'_> {
             (_, None) => Measurement::Never,
             (_, Some(ok)) => self.time_to_success(episode, episode.effective, ok),
         };
-        match choices {
-            [seen, latest] if seen.ended_by == latest.ended_by => time(seen),
-            [seen, latest] => time(seen).up_to(time(latest)),
+        match seen.ended_by == latest.ended_by {
+            true => time(seen),
+            false => time(seen).up_to(time(latest)),
         }
     }
 
@@ -721,18 +709,34 @@ impl RowBuilder<'_> {
         };
         let (mut time, mut longest) = (first_success, waited);
         for it in starved {
-            if it.from.minus(it.before) > origin.plus(waited) {
+            let begin = it.from.minus(it.before);
+            let is_endless = !it.is_over && it.to.plus(WINDOW) > self.history.load_end();
+            let end = if is_endless {
+                Measurement::Never
+            } else {
+                it.end_since(origin)
+            };
+            if begin > origin.plus(waited) {
                 // As for the whole shard, a later interruption counts only if it dwarfs the first.
                 let is_active = waited.is_zero() || episode.healed.is_none_or(|healed| it.from < healed);
-                if origin != episode.effective || !is_active || it.to.since(it.from) <= BLIP_MAX.max(2 * longest) {
+                let dwarfs = |first: Duration, lag: Duration| {
+                    origin == episode.effective && is_active && it.to.since(it.from) + lag > BLIP_MAX.max(2 * first)
+                };
+                if !dwarfs(longest, Duration::ZERO) {
+                    // A stall of the harness may have delayed its start, or the end of the first interruption.
+                    let lag = it.first.lag.max(self.context.harness_lag.known_lag_at(it.from));
+                    let first = longest.saturating_sub(self.context.harness_lag.known_lag_at(origin.plus(longest)));
+                    if begin.minus(lag) <= origin.plus(waited) || dwarfs(first, lag) {
+                        time = time.up_to(end);
+                    }
                     continue;
                 }
                 waited = it.to.since(origin);
             }
-            if !it.is_over && it.to.plus(WINDOW) > self.history.load_end() {
+            if is_endless {
                 return Measurement::Never;
             }
-            (time, longest) = (time.longer(it.end_since(origin)), longest.max(it.to.since(origin)));
+            (time, longest) = (time.longer(end), longest.max(it.to.since(origin)));
         }
         time
     }
@@ -790,7 +794,7 @@ impl RowBuilder<'_> {
         let (Some(slices), true) = (slices, resolved) else {
             return Measurement::Unresolved;
         };
-        let tolerated = self.tolerated.iter();
+        let tolerated = self.tolerated.iter().chain(&self.stalls.short);
         let tolerated = tolerated.filter(|(at, _)| (episode.effective..episode.horizon).contains(at));
         let tolerated = millis(tolerated.map(|(_, length)| *length).sum());
         if slices.is_empty() {
@@ -815,14 +819,24 @@ impl RowBuilder<'_> {
         Measurement::interval(millis(down), millis(below), millis(above) + tolerated)
     }
 
-    fn second_dip(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
+    fn second_dip(
+        &self,
+        blame: Blame,
+        episode: &Episode,
+        slices: Option<&[OutageSlice]>,
+        resolved: bool,
+    ) -> Measurement {
         let (Some(baseline), Some(slices), true) = (self.baseline, slices, resolved) else {
             return Measurement::Unresolved;
         };
         let held = |pair: &&[OutageSlice]| {
-            pair[0]
-                .to
-                .is_some_and(|to| pair[1].from.since(to) >= self.history.stable_for())
+            // A stall of the harness at either end may have made the pause look shorter.
+            let doubt = match blame {
+                Blame::Harness => Duration::ZERO,
+                Blame::System => Duration::from_nanos(pair[0].to_bound.saturating_add(pair[1].from_bound)),
+            };
+            let pause = pair[0].to.map(|to| pair[1].from.since(to) + doubt);
+            pause >= Some(self.history.stable_for())
         };
         let first = slices.windows(2).find(held).map(|pair| &pair[0]).or(slices.last());
         match first.map(|first| first.to) {

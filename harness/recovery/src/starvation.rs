@@ -637,7 +637,7 @@ mod tests {
             to_bound: 0,
         };
         let series = Series::of(&samples, &Totals::default(), &BASELINE);
-        let tolerated = crate::row_builder::tolerated(&samples, &BASELINE, &series, &[(outage, None)], &[at(1000)]);
+        let tolerated = crate::row_builder::tolerated(&samples, &BASELINE, &series, &[outage], &[at(1000)]);
         assert_eq!(tolerated, [(at(5000), Duration::from_millis(100))]);
     }
 

@@ -185,18 +185,21 @@ fn with_stall(faults: &[(u64, u64)], outages: &[(u64, u64)], stall: (u64, u64), 
     let mut events = run(faults, &seen);
     for event in &mut events {
         if let Event::Op(op) = event {
-            let delayed = |time: Nanos| {
-                if (at(from)..at(to)).contains(&time) {
-                    at(to)
-                } else {
-                    time
-                }
-            };
             let service = op.done.since(op.sent);
-            op.sent = delayed(op.sent);
-            op.done = delayed(op.sent.plus(service));
+            op.sent = after(&[stall], op.sent);
+            op.done = after(&[stall], op.sent.plus(service));
         }
     }
+    analyse_with_limit(events, limit)
+}
+
+/// Returns the end of the window that contains `time`, or else `time`.
+fn after(windows: &[(u64, u64)], time: Nanos) -> Nanos {
+    let window = windows.iter().find(|it| (at(it.0)..at(it.1)).contains(&time));
+    window.map_or(time, |it| at(it.1))
+}
+
+fn analyse_with_limit(mut events: Vec<Event>, limit: &str) -> Vec<Row> {
     events.sort_by_key(Event::at);
     let mut script = Script::default();
     script.plan.steady_state.require = synthetic::exprs(&["send.success >= 99.9%", &format!("send.p99 < {limit}")]);
@@ -255,6 +258,29 @@ fn intervals_cover_what_a_stall_of_the_harness_hides() {
             "time_to_first_success",
             2500.0,
         ),
+        // The stall hides the pause before the second outage, or the whole first outage.
+        (
+            fault,
+            &[(5000, 5080), (5234, 5654)],
+            (5137, 5427),
+            "time_to_first_success",
+            654.0,
+        ),
+        (
+            fault,
+            &[(5000, 5156), (6532, 6696), (6749, 7484)],
+            (4900, 5265),
+            "time_to_first_success",
+            2484.0,
+        ),
+        // The last operations of the stall have little lag.
+        (
+            &[(5000, 6741)],
+            &[(5000, 5552), (6691, 7251)],
+            (5273, 5554),
+            "goodput",
+            0.654,
+        ),
         // The operations that would have succeeded are sent during the outage.
         (fault, &[(5300, 7000)], (4985, 5350), "downtime", 1700.0),
         // The stall hides nothing.
@@ -278,6 +304,46 @@ fn intervals_cover_what_a_stall_of_the_harness_hides() {
                 "{outages:?}, stall {stall:?}, limit {limit}: {metric} is {truth}, not {measured:?}"
             );
         }
+    }
+}
+
+#[test]
+fn stall_does_not_hide_the_pause_between_two_faults() {
+    let faults = [(5000, 5300), (5500, 5800)];
+    for stall in [(5320, 5490), (5280, 5520)] {
+        let rows = with_stall(&faults, &faults, stall, "50ms");
+        assert_eq!(row(&rows, "run", "send", "all").relapses.high(), Some(1.0), "{stall:?}");
+    }
+}
+
+#[test]
+fn intervals_cover_held_operations_beside_a_stall() {
+    let three = &[(5000, 5522), (7479, 7566), (7735, 8617)][..];
+    for (faults, outages, stall, limit, metric, truth) in [
+        // The last success before the outage is recorded after the heal.
+        (
+            &[(5000, 6620)][..],
+            &[(6570, 7328)][..],
+            (6559, 6654),
+            "1s",
+            "time_to_first_success_after_heal",
+            708.0,
+        ),
+        // The stall makes the pause after the first outage look shorter than `stable_for`.
+        (three, three, (5269, 5597), "50ms", "second_dip", 0.43),
+    ] {
+        let mut events = run(faults, &[]);
+        for event in &mut events {
+            if let Event::Op(op) = event {
+                let service = op.done.since(op.sent);
+                op.sent = after(&[stall], op.sent);
+                op.done = after(&[stall], after(outages, op.sent).plus(service));
+            }
+        }
+        let rows = analyse_with_limit(events, limit);
+        let measured = row(&rows, "run", "send", "all").metric(metric).unwrap();
+        let is_covered = (truth..truth * 1.5).contains(&measured.high().unwrap());
+        assert!(is_covered, "{metric} is {truth}, not {measured:?}");
     }
 }
 
