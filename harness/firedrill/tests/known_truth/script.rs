@@ -703,8 +703,17 @@ expect:
             successes.filter(|at| (from..to).contains(at)).count() as f64 / (to - from)
         };
         let (from, to) = (log.injected[index], log.healed[index]);
-        let ratio = rate(from, to) / rate(log.steady.0, log.steady.1);
-        (to - from >= 1000.0 && self.logs_only_load()).then(|| Truth::exactly(ratio, 0.6))
+        let ratio = |to: f64| rate(from, to) / rate(log.steady.0, log.steady.1);
+        // The log has a delivery's planned time. Its timer fires up to 1 ms later, which may be after the heal.
+        let low = if class == "deliver" {
+            ratio(to - 1.0).min(ratio(to))
+        } else {
+            ratio(to)
+        };
+        (to - from >= 1000.0 && self.logs_only_load()).then(|| Truth {
+            low,
+            ..Truth::exactly(ratio(to), 0.6)
+        })
     }
 
     /// Returns the longest wait of any client during a fault, and the median of the clients' longest waits if the
