@@ -7,13 +7,16 @@ use firedrill_core::base::Nanos;
 use crate::{
     baseline::Baseline,
     measurement::Measurement,
-    outage::OPERATIONS_MIN,
+    outage::{BLIP_MAX, OPERATIONS_MIN},
     sample::{Sample, count},
     thinning::{rank, rank_near},
 };
 
 /// Returns the largest fraction of bad operations in any full `stable_for` window between `recovered` and `end`. `samples`
 /// must be sorted by `intended`. A window with too few operations is extended.
+///
+/// A good operation that the harness sent late might have been bad, had it been sent on time. The upper limit counts it
+/// if its window has a bad operation, or a stall longer than [`BLIP_MAX`].
 pub(crate) fn second_dip(
     samples: &[Sample<'_>],
     baseline: &Baseline,
@@ -25,6 +28,8 @@ pub(crate) fn second_dip(
     let samples = &samples[first..];
     let mut worst: Option<(f64, f64, f64)> = None;
     let (mut until, mut bad, mut late) = (0, 0_usize, 0_usize);
+    let is_delayed = |s: &Sample<'_>| !baseline.is_bad(s) && s.lag > baseline.normal_latency();
+    let (mut delayed, mut stalled, mut most) = (0_usize, 0_usize, 0.0_f64);
     for (from, sample) in samples.iter().enumerate() {
         let window_end = sample.intended.plus(stable_for);
         if window_end > end {
@@ -40,12 +45,17 @@ pub(crate) fn second_dip(
         {
             bad += usize::from(baseline.is_bad(next));
             late += usize::from(baseline.is_harness_lag(next));
+            delayed += usize::from(is_delayed(next));
+            stalled += usize::from(next.lag > BLIP_MAX);
             until += 1;
         }
         let operations = rank_near(samples, until, window_end) - rank(samples, from);
         if operations >= OPERATIONS_MIN {
             let fraction = |number: usize| count(number) / count(operations);
             let (ratio, bound) = (fraction(bad), fraction(late));
+            if bad + stalled > 0 {
+                most = most.max(fraction(bad + delayed));
+            }
             if worst.is_none_or(|(max_ratio, ..)| ratio > max_ratio) {
                 // Among thinned samples, the count is an estimate, and another window may have had fewer.
                 let dropped = count(operations - (until - from));
@@ -54,6 +64,8 @@ pub(crate) fn second_dip(
         }
         bad -= usize::from(baseline.is_bad(sample));
         late -= usize::from(baseline.is_harness_lag(sample));
+        delayed -= usize::from(is_delayed(sample));
+        stalled -= usize::from(sample.lag > BLIP_MAX);
     }
     let rounded = |value: f64| (value * 1e4).round() / 1e4;
     worst.map_or(Measurement::Unresolved, |(ratio, bound, error)| Measurement::Value {
@@ -61,7 +73,7 @@ pub(crate) fn second_dip(
         // Operations that are bad only through harness lag may have been fine, so the ratio may be too high by that
         // much.
         below: rounded(bound) + (error * 1e4).ceil() / 1e4,
-        above: (error * 1e4).ceil() / 1e4,
+        above: ((error + most - ratio) * 1e4).ceil() / 1e4,
     })
 }
 

@@ -313,7 +313,7 @@ impl RowBuilder<'_> {
                 }
                 _ => Measurement::Unresolved,
             },
-            second_dip: self.second_dip(blame, episode, slices.as_deref(), resolved),
+            second_dip: self.second_dip(episode, slices.as_deref(), resolved),
             lost_user_seconds: self.lost(episode, slices.as_deref(), resolved),
             goodput: goodput(self.history, episode, &self.index, self.baseline),
             amplification: amplification(self.context, self.class, self.members, self.samples, episode),
@@ -790,13 +790,18 @@ impl RowBuilder<'_> {
         drained(self.context, episode, self.members, self.backlog.as_ref())
     }
 
+    /// Returns how much downtime the episode may have outside its outages, in small interruptions and short stalls.
+    fn unseen_downtime(&self, episode: &Episode) -> Duration {
+        let all = self.tolerated.iter().chain(&self.stalls.short);
+        let during = all.filter(|(at, _)| (episode.effective..episode.horizon).contains(at));
+        during.map(|(_, length)| *length).sum()
+    }
+
     fn downtime(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
         let (Some(slices), true) = (slices, resolved) else {
             return Measurement::Unresolved;
         };
-        let tolerated = self.tolerated.iter().chain(&self.stalls.short);
-        let tolerated = tolerated.filter(|(at, _)| (episode.effective..episode.horizon).contains(at));
-        let tolerated = millis(tolerated.map(|(_, length)| *length).sum());
+        let tolerated = millis(self.unseen_downtime(episode));
         if slices.is_empty() {
             let unseen = self.zero_impact(episode, episode.effective, |_| true).high();
             let unseen = unseen.unwrap_or_else(|| Nanos(self.spacing_at(episode.effective)).as_millis_f64());
@@ -819,37 +824,34 @@ impl RowBuilder<'_> {
         Measurement::interval(millis(down), millis(below), millis(above) + tolerated)
     }
 
-    fn second_dip(
-        &self,
-        blame: Blame,
-        episode: &Episode,
-        slices: Option<&[OutageSlice]>,
-        resolved: bool,
-    ) -> Measurement {
+    fn second_dip(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
         let (Some(baseline), Some(slices), true) = (self.baseline, slices, resolved) else {
             return Measurement::Unresolved;
         };
-        let held = |pair: &&[OutageSlice]| {
-            // A stall of the harness at either end may have made the pause look shorter.
-            let doubt = match blame {
-                Blame::Harness => Duration::ZERO,
-                Blame::System => Duration::from_nanos(pair[0].to_bound.saturating_add(pair[1].from_bound)),
+        // Returns the end of the first outage that is followed by a stable time, or else the end of the last outage.
+        let first_recovery = |with_bounds: bool| {
+            let is_stable = |pair: &&[OutageSlice]| {
+                let bounds = Duration::from_nanos(pair[0].to_bound.saturating_add(pair[1].from_bound));
+                let pause = pair[0]
+                    .to
+                    .map(|to| pair[1].from.since(to) + bounds * u32::from(with_bounds));
+                pause >= Some(self.history.stable_for())
             };
-            let pause = pair[0].to.map(|to| pair[1].from.since(to) + doubt);
-            pause >= Some(self.history.stable_for())
+            let first = slices.windows(2).find(is_stable).map(|pair| &pair[0]);
+            first.or(slices.last()).map(|it| it.to)
         };
-        let first = slices.windows(2).find(held).map(|pair| &pair[0]).or(slices.last());
-        match first.map(|first| first.to) {
+        let window = WINDOW.min(self.history.stable_for());
+        let dip_after = |recovery| match recovery {
             // Without an outage there is no second dip.
             None => Measurement::count(0.0),
             Some(None) => Measurement::Never,
-            Some(Some(back)) => second_dip(
-                self.samples,
-                &baseline,
-                WINDOW.min(self.history.stable_for()),
-                back,
-                episode.horizon,
-            ),
+            Some(Some(back)) => second_dip(self.samples, &baseline, window, back, episode.horizon),
+        };
+        // Within the error bounds of its edges, an earlier pause may have been long enough.
+        let (seen, earliest) = (first_recovery(false), first_recovery(true));
+        match seen == earliest {
+            true => dip_after(seen),
+            false => dip_after(seen).up_to(dip_after(earliest)),
         }
     }
 
@@ -873,7 +875,9 @@ impl RowBuilder<'_> {
                 }
             })
             .collect();
-        lost(&stretches, self.users)
+        let lost = lost(&stretches, self.users);
+        let unseen = self.unseen_downtime(episode).as_secs_f64() * count(self.users);
+        lost.high().map_or(lost, |high| lost.including(high + unseen))
     }
 
     /// Returns `time_to_recover` for other success ratios. A ratio is unresolved if a window has too few operations to measure

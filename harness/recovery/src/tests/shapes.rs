@@ -240,6 +240,10 @@ fn intervals_cover_what_a_stall_of_the_harness_hides() {
         ),
         // A short stall hides a short outage.
         (fault, &[(5000, 5500), (7010, 7190)], (7000, 7200), "downtime", 680.0),
+        (fault, &[(7010, 7190)], (7000, 7200), "worst_gap", 180.0),
+        (fault, &[(7010, 7190)], (7000, 7200), "lost_user_seconds", 0.18),
+        // A short stall hides the end of a relapse.
+        (fault, &[(5000, 5500), (8000, 8400)], (8200, 8410), "second_dip", 0.2),
         // The stall makes a pause look shorter than a second.
         (fault, &[(5000, 5700), (6950, 7400)], (6600, 6980), "relapses", 1.0),
         (fault, &[(5000, 5700), (6850, 7400)], (6650, 6860), "relapses", 1.0),
@@ -293,7 +297,8 @@ fn intervals_cover_what_a_stall_of_the_harness_hides() {
             let measured = row(&rows, fault, "send", "all").metric(metric).unwrap();
             let is_covered = measured.low() <= Some(truth) && Some(truth) <= measured.high();
             let most = match metric {
-                "goodput" => truth + 0.2,
+                "goodput" | "second_dip" => truth + 0.2,
+                "lost_user_seconds" => truth + 5.0,
                 "relapses" => truth + 1.0,
                 // Only the second outage is proven.
                 "time_to_impact" if outages == hidden_first => 2010.0,
@@ -305,6 +310,14 @@ fn intervals_cover_what_a_stall_of_the_harness_hides() {
             );
         }
     }
+}
+
+/// The pause lasts 2,040 ms. A stall of 200 ms at its end makes it look shorter than `stable_for`.
+#[test]
+fn short_stall_does_not_hide_the_recovery_before_a_second_dip() {
+    let rows = with_stall(&[(5000, 9000)], &[(5000, 5500), (7540, 8540)], (7350, 7550), "1s");
+    let dip = row(&rows, "1-kill", "send", "all").second_dip;
+    assert!((0.5..0.7).contains(&dip.high().unwrap()), "{dip:?}");
 }
 
 #[test]
