@@ -155,11 +155,12 @@ pub(super) async fn isolate_from_closure(system: Builder) -> Result {
     load.steady(secs(1)).await?;
     let fault = cluster.isolate(n1(), Plane::Client).await?;
     let id = fault.id().to_owned();
-    assert!(fault.recovered(millis(100)).await.is_err(), "the closure is cut off");
+    // The cut must be long beside the lag of a busy host, which lowers the proven downtime.
+    assert!(fault.recovered(secs(3)).await.is_err(), "the closure is cut off");
     fault.heal().await?;
     let run = load.finish().await?;
     run.verdict()?;
-    assert!(run.recovery(&id).unwrap().downtime > millis(100), "{run}");
+    assert!(run.recovery(&id).unwrap().downtime > secs(1), "{run}");
     Ok(())
 }
 
