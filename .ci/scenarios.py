@@ -2,13 +2,14 @@
 """Runs scenarios and fails unless each ends as its `expect` section says.
 
 A scenario must end with `expect.exit` (0 by default) and violate every check in `expect.violates`, each with a
-counterexample. Only an inconclusive run that names the host as the cause is retried: alone, at most twice, and with
-a RETRY line.
+counterexample. A run is retried alone, at most twice, and with a RETRY line, in two cases only: it is inconclusive
+and names the host as the cause, or its scenario is listed with --asynchronous and the kill came before a replication.
 """
 
 import argparse
 import json
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -16,7 +17,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 INCONCLUSIVE = 5
+VIOLATION = 7
 ATTEMPTS = 3
+# How long before a kill an asynchronous system may have acknowledged a write that it then loses.
+REPLICATION_LAG_MS = 50
 
 
 def run_json(directory):
@@ -36,6 +40,21 @@ def problems(expect, code, directory):
             yield f"check {name} found no counterexample"
 
 
+def lost_only_its_last_write(result):
+    """Returns whether the only problem of a run is one lost write, which was acknowledged just before the first fault."""
+    lost = next(check for check in result["checks"] if check["name"] == "lost-acked")
+    acknowledged = re.search(r"acknowledged ([0-9.]+) s", lost["counterexample"] or "")
+    if not acknowledged or lost["violations"] > 1 or len(result["reasons"]) > 1:
+        return False
+    return abs(float(acknowledged[1]) * 1000 - result["faults"][0]["effective_ms"]) <= REPLICATION_LAG_MS
+
+
+def may_retry(args, scenario, code, directory):
+    if code == INCONCLUSIVE:
+        return run_json(directory)["blames_host"]
+    return code == VIOLATION and scenario in args.asynchronous and lost_only_its_last_write(run_json(directory))
+
+
 def run(args, scenario, attempt):
     """Runs one scenario and returns "ok", "RETRY" or "FAILED". A retried run's directory gets a suffix."""
     common = [scenario, "--backend", args.backend] + (["--seed", args.seed] if args.seed else [])
@@ -51,7 +70,7 @@ def run(args, scenario, attempt):
     # Node data is large, and the directory may be in memory.
     shutil.rmtree(directory / "systems", ignore_errors=True)
     result = "FAILED" if wrong else "ok"
-    if wrong and done.returncode == INCONCLUSIVE and attempt < ATTEMPTS and run_json(directory)["blames_host"]:
+    if wrong and attempt < ATTEMPTS and may_retry(args, scenario, done.returncode, directory):
         result = "RETRY"
         directory.rename(f"{directory}.{attempt}")
     details = f": {'; '.join(wrong)}\n{done.stdout}" if wrong else ""
@@ -67,6 +86,8 @@ def main():
     parser.add_argument("--backend", default="process")
     parser.add_argument("--seed")
     parser.add_argument("--profile")
+    parser.add_argument("--asynchronous", type=pathlib.Path, action="append", default=[], metavar="SCENARIO",
+                        help="its system acknowledges a write before a replica has it, so a kill may lose that write")
     parser.add_argument("--jobs", type=int, default=1, help="first attempts that run at once")
     parser.add_argument("--timeout", default="120", help="seconds per attempt; exceeding it shows as exit 124")
     args = parser.parse_intermixed_args()
