@@ -53,6 +53,10 @@ system:
     - sh
     - -ec
     - |
+      # The client port opens before a node has finished starting.
+      for node in $(echo "{peers}" | tr , ' '); do
+        until ejabberdctl --node "$node" status >/dev/null 2>&1; do sleep 0.2; done
+      done
       for node in $(echo "{peers}" | tr , ' '); do
         [ "$node" = "ejabberd@{name}" ] || ejabberdctl --no-timeout --node "$node" join_cluster "ejabberd@{name}"
       done
@@ -63,6 +67,7 @@ system:
       - -ec
       - |
         member=$(echo "{peers}" | tr , '\n' | grep -vx "ejabberd@{name}" | head -1)
+        until ejabberdctl status >/dev/null 2>&1; do sleep 0.2; done
         ejabberdctl --no-timeout join_cluster "$member"
         ejabberdctl list_cluster | grep -w "$member"
     remove_member: [ejabberdctl, --no-timeout, leave_cluster, "ejabberd@{target.name}"]
