@@ -54,7 +54,9 @@ pub(crate) fn second_dip(
             let fraction = |number: usize| count(number) / count(operations);
             let (ratio, bound) = (fraction(bad), fraction(late));
             if bad + stalled > 0 {
-                most = most.max(fraction(bad + delayed));
+                // The last operations of a stall have no more lag than is normal.
+                let unnoticed = baseline.normal_latency().div_duration_f64(stable_for) * f64::from(delayed + late > 0);
+                most = most.max(fraction(bad + delayed) + unnoticed).min(1.0);
             }
             if worst.is_none_or(|(max_ratio, ..)| ratio > max_ratio) {
                 // Among thinned samples, the count is an estimate, and another window may have had fewer.
