@@ -15,11 +15,15 @@ use firedrill_core::{
     history::{Event, HostSample, Recorder},
 };
 use nix::{
+    libc::SIGCHLD,
     sched::{CpuSet, sched_getaffinity},
     sys::stat::{major, minor},
     unistd::Pid,
 };
-use procfs::{CpuPressure, Current as _, CurrentSI as _, KernelStats, process::Process};
+use procfs::{
+    CpuPressure, Current as _, CurrentSI as _, KernelStats,
+    process::{Process, Stat},
+};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The programs that run containers, as the kernel abbreviates their names.
@@ -42,7 +46,7 @@ impl HostWatch {
         let mut sampler = Sampler {
             device: fs::metadata(dir).ok().map(|it| (major(it.dev()), minor(it.dev()))),
             containers,
-            owners: BTreeMap::new(),
+            ..Sampler::default()
         };
         let (stop, stopped) = sync_channel(1);
         let watch = move || {
@@ -68,6 +72,11 @@ impl Drop for HostWatch {
     }
 }
 
+/// Returns the processor time of a process and of the children that it has waited for.
+const fn ticks(stat: &Stat) -> u64 {
+    stat.utime + stat.stime + (stat.cutime + stat.cstime).unsigned_abs()
+}
+
 /// Returns whether other programs were busy while the run waited. Only then are their threads worth reading.
 fn is_contended(sample: &HostSample) -> bool {
     sample.other_processors >= Some(f64::from(sample.processors) / 3.0) && sample.run_queue_ms >= Some(100.0)
@@ -80,12 +89,16 @@ enum Owner {
     Other,
 }
 
+#[derive(Default)]
 struct Sampler {
     /// The major and minor number of the run directory's device.
     device: Option<(u64, u64)>,
     containers: bool,
     /// The owner of each process, by pid and inode.
     owners: BTreeMap<(u32, u64), Owner>,
+    /// Whether a process of the run has had a child while it ignored SIGCHLD. The kernel removes such a child when it
+    /// exits, and adds its processor time to no parent's.
+    loses_children: bool,
 }
 
 /// The kernel's counters at one time. Processor times are in clock ticks.
@@ -97,6 +110,10 @@ struct Counters {
     busy: u64,
     steal: u64,
     own: u64,
+    /// The time of each other program that is visible, by pid. It is read only if `own` may become incomplete.
+    others: Option<BTreeMap<i32, u64>>,
+    /// Whether `own` is incomplete, see [`Sampler::loses_children`].
+    loses_children: bool,
     pressure_us: Option<u64>,
     /// How long each of the run's threads has waited for a processor, in nanoseconds.
     run_queue: BTreeMap<i32, u64>,
@@ -128,9 +145,14 @@ impl Sampler {
             counters.total += busy + steal + cpu.idle + rest;
         }
         // Read right after the host's counters, because the two are subtracted. Reaped children are included.
-        for stat in processes.iter().filter_map(|process| process.stat().ok()) {
-            counters.own += stat.utime + stat.stime + (stat.cutime + stat.cstime).unsigned_abs();
-        }
+        let stats = Vec::from_iter(processes.iter().filter_map(|process| process.stat().ok()));
+        counters.own = stats.iter().map(ticks).sum();
+        let ignoring = stats.iter().filter(|it| it.sigignore & 1 << (SIGCHLD - 1) != 0);
+        let ignoring = BTreeSet::from_iter(ignoring.map(|it| it.pid));
+        self.loses_children |= stats.iter().any(|it| ignoring.contains(&it.ppid));
+        // A child may be too short-lived to be seen, so the counters must be ready from the start.
+        counters.others = (self.loses_children || !ignoring.is_empty()).then(|| self.other_ticks());
+        counters.loses_children = self.loses_children;
         for process in processes {
             counters.own_disk_bytes += process.io().map_or(0, |io| io.read_bytes + io.write_bytes);
             let tasks = process.tasks().into_iter().flatten().flatten();
@@ -148,6 +170,12 @@ impl Sampler {
         let requests = |it: procfs::DiskStat| (it.name, (it.reads + it.writes, it.time_reading + it.time_writing));
         counters.disks = disks.into_iter().map(requests).collect();
         counters
+    }
+
+    fn other_ticks(&self) -> BTreeMap<i32, u64> {
+        let others = self.owners.iter().filter(|(_, owner)| **owner == Owner::Other);
+        let stats = others.filter_map(|((pid, _), _)| crate::procfs::stat(*pid));
+        stats.map(|stat| (stat.pid, ticks(&stat))).collect()
     }
 
     fn other_threads(&self) -> u32 {
@@ -192,7 +220,17 @@ impl Counters {
         let total = self.total.saturating_sub(before.total);
         // The sum falls if a process exits and nothing in the run reaps it. The run's share is then unknown.
         let own = self.own.checked_sub(before.own);
-        let others = own.map(|own| self.busy.saturating_sub(before.busy).saturating_sub(own));
+        let busy = self.busy.saturating_sub(before.busy);
+        let others = match self.loses_children {
+            // The remainder would include the run's lost children, so only the programs that can be seen count.
+            true => self.others.as_ref().zip(before.others.as_ref()).map(|(now, before)| {
+                let used = now
+                    .iter()
+                    .map(|(pid, ticks)| ticks.saturating_sub(before.get(pid).copied().unwrap_or(0)));
+                used.sum::<u64>().min(busy)
+            }),
+            false => own.map(|own| busy.saturating_sub(own)),
+        };
         let pressure = self.pressure_us.zip(before.pressure_us);
         let waits = self.run_queue.iter();
         let waits = waits.map(|(tid, ns)| ns.saturating_sub(before.run_queue.get(tid).copied().unwrap_or(0)));
@@ -240,6 +278,7 @@ mod tests {
             run_queue: [(1, 950_000_000), (2, 120_000_000)].into(),
             disks: [("vda".to_owned(), (14, 810))].into(),
             own_disk_bytes: 7,
+            ..Counters::default()
         };
         let expected = HostSample {
             from: Nanos(0),
@@ -259,12 +298,36 @@ mod tests {
     }
 
     #[test]
-    fn run_consists_of_this_process_and_its_descendants() {
-        let mut sampler = Sampler {
-            device: None,
-            containers: false,
-            owners: BTreeMap::new(),
+    fn children_that_nobody_waits_for_are_not_other_programs() {
+        let counters = |busy, other| Counters {
+            processors: 2,
+            total: busy,
+            busy,
+            others: Some([(7, other)].into()),
+            loses_children: true,
+            ..Counters::default()
         };
+        assert_eq!(counters(200, 50).since(&counters(100, 45)).other_processors, Some(0.1));
+
+        let script = "trap '' CHLD; sleep 60 & echo $!; exec sleep 60";
+        let mut parent = std::process::Command::new("bash");
+        let mut parent = parent
+            .args(["-c", script])
+            .stdout(std::process::Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut child = String::new();
+        io::BufRead::read_line(&mut io::BufReader::new(parent.stdout.take().unwrap()), &mut child).unwrap();
+        let mut sampler = Sampler::default();
+        let is_noticed = (0..10_000).any(|_| sampler.read(Nanos(0)).loses_children);
+        nix::sys::signal::kill(Pid::from_raw(child.trim().parse().unwrap()), nix::sys::signal::SIGKILL).unwrap();
+        parent.kill().and_then(|()| parent.wait()).unwrap();
+        assert!(is_noticed);
+    }
+
+    #[test]
+    fn run_consists_of_this_process_and_its_descendants() {
+        let mut sampler = Sampler::default();
         sampler.own_processes();
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let own = Vec::from_iter(sampler.own_processes().iter().map(|it| it.pid.cast_unsigned()));
