@@ -3,12 +3,14 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
-    time::SystemTime,
 };
 
 use async_trait::async_trait;
 
-use crate::{BackendError, ExecSpec, NodeLimits, NodeSpec, SignalEvidence, disk::DiskFaults};
+use crate::{
+    BackendError, ExecSpec, NodeLimits, NodeSpec, SignalEvidence,
+    disk::{DetachedDisk, DiskFaults},
+};
 
 /// Uses containers that something else has started or described.
 #[async_trait]
@@ -80,12 +82,11 @@ pub trait FuseDisks: Send + Sync {
     /// Fails if the node was never started with such a disk.
     fn disk_faults(&self, node: &str) -> Result<Arc<DiskFaults>, BackendError>;
 
-    /// Writes back and unmounts the disk of a stopped node, until its next start. Returns the directory that holds its
-    /// files, and when the node first became ready.
+    /// Writes back and unmounts the disk of a stopped node, until its next start.
     ///
     /// # Errors
     /// Fails if the node is running or has no mounted disk.
-    async fn detach(&self, node: &str) -> Result<(PathBuf, SystemTime), BackendError>;
+    async fn detach(&self, node: &str) -> Result<DetachedDisk, BackendError>;
 }
 
 /// Lists the processes of nodes.

@@ -93,6 +93,21 @@ impl Content {
         self.dirty_bytes
     }
 
+    /// Returns the end of the unsynced writes: the start of up to one page of them, and what the backing file holds there.
+    pub(super) fn last_unsynced(&self, backing: &File) -> io::Result<Option<(u64, Vec<u8>)>> {
+        let mut written = self.pieces.iter().filter(|(_, piece)| matches!(piece, Piece::Bytes(_)));
+        let Some((from, piece)) = written.next_back() else {
+            return Ok(None);
+        };
+        let end = from + piece.len();
+        let start = end.saturating_sub(PAGE).max(*from);
+        let mut old = vec![0; index(end - start)];
+        if start < self.base {
+            backing.read_exact_at(&mut old[..index(self.base.min(end) - start)], start)?;
+        }
+        Ok(Some((start, old)))
+    }
+
     /// Returns whether a power loss would change the file.
     pub(super) fn is_unsynced(&self) -> bool {
         !self.pieces.is_empty() || !self.unwritten.is_empty() || self.base != self.durable || self.len != self.durable

@@ -30,8 +30,46 @@ pub enum Damage {
     BitFlip,
     /// Ends the file at a random place in the last MiB of its data.
     Truncate,
-    /// Zeroes the last page of data from a random sector on, as if only the start of a write had reached the disk.
+    /// Zeroes the last page of data from a random sector on, even if that data was synced.
+    ZeroTail,
+    /// Undoes the end of a write that was not synced, from a random sector on, as if only its start had reached the disk.
     TornWrite,
+}
+
+/// The end of the writes to one file that were not synced.
+#[derive(Clone, Debug)]
+pub struct UnsyncedWrite {
+    /// The inode of the backing file.
+    pub(super) inode: u64,
+    pub(super) offset: u64,
+    /// What the disk held there before. Zeros beyond the file's previous end.
+    pub(super) old: Vec<u8>,
+}
+
+/// The files of a stopped node, whose disk is unmounted.
+#[derive(Clone, Debug)]
+pub struct DetachedDisk {
+    /// The directory that holds them.
+    pub root: PathBuf,
+    /// When the node first became ready.
+    pub first_ready: SystemTime,
+    /// The writes that were not synced when the node stopped.
+    pub unsynced: Vec<UnsyncedWrite>,
+}
+
+impl UnsyncedWrite {
+    /// Chooses a sector that the write changed. Returns the offset from which the write is lost, and the old bytes from
+    /// there on. `None` if the write changed nothing.
+    fn tear(&self, file: &File, rng: &mut ChaCha8Rng) -> io::Result<Option<(u64, Vec<u8>)>> {
+        let mut new = vec![0; self.old.len()];
+        file.read_exact_at(&mut new, self.offset)?;
+        let Some(last) = new.iter().zip(&self.old).rposition(|(new, old)| new != old) else {
+            return Ok(None);
+        };
+        let sector = rng.random_range(self.offset..=self.offset + last as u64) / SECTOR * SECTOR;
+        let from = sector.max(self.offset);
+        Ok(Some((from, self.old[(from - self.offset) as usize..].to_vec())))
+    }
 }
 
 /// A damaged file.
@@ -49,11 +87,18 @@ pub struct Damaged {
 }
 
 impl Damage {
-    /// Damages a random file below `root` that has data, was modified after `since`, and has `part` in its path.
+    /// Damages a random file of `disk` that has data, and has `part` in its path. Without a `part`, the file is one that was
+    /// modified after the node first became ready. Returns `None` for a torn write if no such file had unsynced writes.
     ///
     /// # Errors
-    /// Fails if there is none.
-    pub fn apply(self, root: &Path, part: &str, since: SystemTime, rng: &mut ChaCha8Rng) -> io::Result<Damaged> {
+    /// Fails if there is no such file.
+    pub fn apply(self, disk: &DetachedDisk, part: Option<&str>, rng: &mut ChaCha8Rng) -> io::Result<Option<Damaged>> {
+        let since = if part.is_some() {
+            SystemTime::UNIX_EPOCH
+        } else {
+            disk.first_ready
+        };
+        let (root, part) = (&disk.root, part.unwrap_or_default());
         let (mut directories, mut files) = (vec![PathBuf::new()], Vec::new());
         while let Some(directory) = directories.pop() {
             for entry in fs::read_dir(root.join(&directory))? {
@@ -67,6 +112,7 @@ impl Damage {
                 }
             }
         }
+        let has_files = !files.is_empty();
         files.sort();
         files.shuffle(rng);
         for path in files {
@@ -75,24 +121,33 @@ impl Damage {
             let end @ 2.. = data_end(&file, meta.len())? else {
                 continue;
             };
-            let (offset, end) = match self {
+            // The bytes that take the place of those at `offset`. A truncation removes as many.
+            let zeros = |offset: u64| (offset, vec![0; (end - offset) as usize]);
+            let (offset, replacement) = match self {
                 Self::BitFlip => {
                     let after = data_end(&file, rng.random_range(1..=end))?;
-                    let after = if after == 0 { end } else { after };
-                    (after - 1, after)
+                    let (offset, mut byte) = (if after == 0 { end } else { after } - 1, [0]);
+                    file.read_exact_at(&mut byte, offset)?;
+                    (offset, vec![byte[0] ^ (1 << rng.random_range(0..8))])
                 }
-                Self::Truncate => (rng.random_range(end.saturating_sub(TRUNCATED_MAX).max(1)..end), end),
-                Self::TornWrite => (rng.random_range((end - 1) / PAGE * PAGE..end) / SECTOR * SECTOR, end),
+                Self::Truncate => zeros(rng.random_range(end.saturating_sub(TRUNCATED_MAX).max(1)..end)),
+                Self::ZeroTail => zeros(rng.random_range((end - 1) / PAGE * PAGE..end) / SECTOR * SECTOR),
+                Self::TornWrite => {
+                    let write = disk.unsynced.iter().find(|it| it.inode == meta.ino());
+                    match write.map(|it| it.tear(&file, rng)).transpose()?.flatten() {
+                        Some(torn) => torn,
+                        None => continue,
+                    }
+                }
             };
-            let mut original = vec![0; (end - offset) as usize];
+            let mut original = vec![0; replacement.len()];
             file.read_exact_at(&mut original, offset)?;
             match self {
-                Self::BitFlip => file.write_all_at(&[original[0] ^ (1 << rng.random_range(0..8))], offset)?,
                 Self::Truncate => file.set_len(offset)?,
-                Self::TornWrite => file.write_all_at(&ZEROS[..original.len()], offset)?,
+                Self::BitFlip | Self::ZeroTail | Self::TornWrite => file.write_all_at(&replacement, offset)?,
             }
             let witness = offset - u64::from(self == Self::Truncate);
-            return Ok(Damaged {
+            return Ok(Some(Damaged {
                 kind: self,
                 path,
                 offset,
@@ -100,7 +155,10 @@ impl Damage {
                 original_len: meta.len(),
                 inode: meta.ino(),
                 witness,
-            });
+            }));
+        }
+        if self == Self::TornWrite && has_files {
+            return Ok(None);
         }
         let which = if part.is_empty() {
             "was written since the start".to_owned()
@@ -134,7 +192,8 @@ impl fmt::Display for Damaged {
         match self.kind {
             Damage::BitFlip => write!(f, "a flipped bit at offset {offset} of {path}"),
             Damage::Truncate => write!(f, "{count} bytes cut off at offset {offset} of {path}"),
-            Damage::TornWrite => write!(f, "{count} zeroed bytes at offset {offset} of {path}"),
+            Damage::ZeroTail => write!(f, "{count} zeroed bytes at offset {offset} of {path}"),
+            Damage::TornWrite => write!(f, "{count} unsynced bytes lost at offset {offset} of {path}"),
         }
     }
 }

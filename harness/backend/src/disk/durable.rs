@@ -24,6 +24,7 @@ use nix::{errno::Errno, fcntl, unistd};
 
 use super::{
     content::Content,
+    damage::UnsyncedWrite,
     errno::ToErrno as _,
     inode::{Attr, Inode, Kind},
     namespace::{self, Change, Dentry, Ino, ROOT},
@@ -139,6 +140,25 @@ impl Volatile {
             .filter(|(_, it)| it.links > 0 && is_changed(it))
             .map(|it| *it.0)
             .collect()
+    }
+
+    /// Like [`Volatile::flush_all`], and returns the end of each file's writes that were not synced before.
+    pub(super) fn flush_and_list_unsynced(&mut self) -> FsResult<Vec<UnsyncedWrite>> {
+        // The files need their names in the backing directory.
+        self.commit(None)?;
+        let mut writes = Vec::new();
+        for ino in self.changed() {
+            let is_file = matches!(self.node(ino)?.kind, Kind::File(_));
+            let backing = if is_file { self.backing(ino)? } else { None };
+            if let (Kind::File(content), Some(backing)) = (&self.node(ino)?.kind, backing)
+                && let Some((offset, old)) = content.last_unsynced(&backing).errno()?
+            {
+                let inode = backing.metadata().errno()?.ino();
+                writes.push(UnsyncedWrite { inode, offset, old });
+            }
+            self.write_back(ino)?;
+        }
+        self.flush_all().map(|()| writes)
     }
 
     /// Persists everything, even if the disk ignores fsync.

@@ -83,7 +83,7 @@ pub(crate) mod syncfs;
 mod tests;
 mod volatile;
 
-pub use damage::{Damage, Damaged};
+pub use damage::{Damage, Damaged, DetachedDisk, UnsyncedWrite};
 pub use faults::{DiskCall, DiskFault, DiskFaults, DiskHits, DiskWrites, RecoverySource};
 pub use mount::{DiskSpec, FuseUnavailable, MountedDisk, available, mounted_by, unmount};
 pub(crate) use outside::OutsideFiles;

@@ -5,7 +5,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use firedrill_core::base::lock;
 use nix::errno::Errno;
 
-use super::volatile::{Unsynced, Volatile};
+use super::{
+    damage::UnsyncedWrite,
+    volatile::{Unsynced, Volatile},
+};
 
 /// A disk and its power state.
 #[derive(Debug)]
@@ -65,9 +68,9 @@ impl Disk {
         self.lock().volatile.unsynced()
     }
 
-    /// Persists everything, as before an unmount.
-    pub(crate) fn flush(&self) -> std::io::Result<()> {
-        Ok(self.with(Volatile::flush_all)?)
+    /// Persists everything, as before an unmount. Returns the writes that a power loss could have torn.
+    pub(crate) fn flush_and_list_unsynced(&self) -> std::io::Result<Vec<UnsyncedWrite>> {
+        Ok(self.with(Volatile::flush_and_list_unsynced)?)
     }
 
     fn set(&self, power: Power) {

@@ -439,7 +439,7 @@ fn power_loss_spares_a_file_that_is_old_enough() {
 
 #[test]
 fn damage_hits_the_data_of_a_preallocated_file_and_can_be_repaired() {
-    use super::Damage::{BitFlip, TornWrite, Truncate};
+    use super::Damage::{BitFlip, TornWrite, Truncate, ZeroTail};
     let (dir, original) = (
         tempfile::tempdir().unwrap(),
         [vec![255; 6000], vec![0; 200_000]].concat(),
@@ -450,9 +450,15 @@ fn damage_hits_the_data_of_a_preallocated_file_and_can_be_repaired() {
     );
     fs::write(&path, &original).unwrap();
     std::os::unix::fs::symlink(&path, dir.path().join("link")).unwrap();
-    assert!(BitFlip.apply(dir.path(), "link", SystemTime::UNIX_EPOCH, rng).is_err());
-    for damage in [BitFlip, Truncate, TornWrite].repeat(10) {
-        let damaged = damage.apply(dir.path(), "", SystemTime::UNIX_EPOCH, rng).unwrap();
+    let disk = super::DetachedDisk {
+        root: dir.path().to_owned(),
+        first_ready: SystemTime::UNIX_EPOCH,
+        unsynced: Vec::new(),
+    };
+    assert!(BitFlip.apply(&disk, Some("link"), rng).is_err());
+    assert!(TornWrite.apply(&disk, None, rng).unwrap().is_none(), "all was synced");
+    for damage in [BitFlip, Truncate, ZeroTail].repeat(10) {
+        let damaged = damage.apply(&disk, None, rng).unwrap().unwrap();
         let bytes = fs::read(&path).unwrap();
         let (bits, is_whole) = (
             bytes.iter().map(|it| it.count_ones()).sum::<u32>(),
@@ -461,10 +467,41 @@ fn damage_hits_the_data_of_a_preallocated_file_and_can_be_repaired() {
         let is_expected = match damage {
             BitFlip => is_whole && bits == 47_999,
             Truncate => (1..6000).contains(&bytes.len()),
-            TornWrite => is_whole && [4096, 4608, 5120, 5632].contains(&(bits / 8)),
+            ZeroTail | TornWrite => is_whole && [4096, 4608, 5120, 5632].contains(&(bits / 8)),
         };
         assert!(is_expected, "{damaged}");
         damaged.repair(dir.path()).unwrap();
         assert!(fs::read(&path).unwrap() == original);
+    }
+}
+
+#[test]
+fn torn_write_spares_synced_data() {
+    let rng = &mut firedrill_core::base::RngStreams::new(1).stream("test");
+    // An append within the last synced sector, a long append, and an overwrite.
+    for (at, count) in [(700, 50), (700, 9000), (100, 500)].repeat(5) {
+        let dir = tempfile::tempdir().unwrap();
+        let mut volatile = disk(dir.path(), true);
+        let ino = volatile.make_file(ROOT, OsStr::new("log"), ATTRS).unwrap();
+        volatile.write(ino, 0, &[1; 700]).unwrap();
+        volatile.sync(ino).unwrap();
+        volatile.write(ino, at as u64, &vec![2; count]).unwrap();
+        let whole = read_all(&mut volatile, ino);
+        let detached = super::DetachedDisk {
+            root: dir.path().to_owned(),
+            first_ready: SystemTime::UNIX_EPOCH,
+            unsynced: volatile.flush_and_list_unsynced().unwrap(),
+        };
+        fs::File::open(dir.path().join("log"))
+            .unwrap()
+            .set_modified(super::volatile::wall_clock())
+            .unwrap();
+        let damaged = super::Damage::TornWrite.apply(&detached, None, rng).unwrap().unwrap();
+        let torn = fs::read(dir.path().join("log")).unwrap();
+        let kept = torn.iter().filter(|byte| **byte == 2).count();
+        let mut expected = [vec![1; 700], vec![0; whole.len() - 700]].concat();
+        expected[at..at + kept].fill(2);
+        assert!(kept < count && torn == expected, "{damaged}");
+        assert!(kept == 0 || (at + kept).is_multiple_of(512), "{damaged}");
     }
 }

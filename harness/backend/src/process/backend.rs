@@ -8,7 +8,7 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -33,7 +33,7 @@ use crate::{
     LinkId, LinkRule, Links, MixedLinks, Network, NodeSignal, NodeSpec, Pids, Plane, ProbeResult, SignalEvidence,
     Started, TearDownReport, Traffic,
     clock::{FakeTime, WallClocks},
-    disk::DiskFaults,
+    disk::{DetachedDisk, DiskFaults},
     dns::NameServer,
     exec::{ExecSpec, empty_directory},
     journal::{Journal, JournalError},
@@ -561,7 +561,7 @@ impl FuseDisks for ProcessBackend {
         self.disks.faults(node)
     }
 
-    async fn detach(&self, node: &str) -> Result<(PathBuf, SystemTime), BackendError> {
+    async fn detach(&self, node: &str) -> Result<DetachedDisk, BackendError> {
         let node = node.to_owned();
         if self.running(&node).is_ok() {
             return Err(BackendError::AlreadyRunning(node));

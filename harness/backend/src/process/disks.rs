@@ -13,7 +13,7 @@ use firedrill_core::base::{RunClock, lock};
 use super::{child::Process, open_files};
 use crate::{
     BackendError, NodeSignal, NodeSpec,
-    disk::{DiskFaults, DiskSpec, MountedDisk, OutsideFiles, PowerLoss, Unsynced},
+    disk::{DetachedDisk, DiskFaults, DiskSpec, MountedDisk, OutsideFiles, PowerLoss, Unsynced},
     journal::{Journal, JournalAction},
     procfs,
 };
@@ -184,19 +184,21 @@ impl Disks {
     }
 
     /// See [`FuseDisks::detach`](crate::FuseDisks::detach). Blocks.
-    pub(super) fn detach(&self, node: &str, journal: &Journal) -> Result<(PathBuf, SystemTime), BackendError> {
+    pub(super) fn detach(&self, node: &str, journal: &Journal) -> Result<DetachedDisk, BackendError> {
         let mounted = lock(&self.mounted)
             .get(node)
             .map(|it| (Arc::clone(it.disk.disk()), it.spec.backing.clone()));
         let (disk, backing) =
             mounted.ok_or_else(|| BackendError::Limit(format!("node `{node}` has no mounted disk")))?;
-        disk.flush()
+        let unsynced = disk
+            .flush_and_list_unsynced()
             .map_err(BackendError::os(&format!("write back the disk of node `{node}`")))?;
         self.unmount(node, journal)?;
-        Ok((
-            backing,
-            self.faults(node)?.first_ready().unwrap_or(SystemTime::UNIX_EPOCH),
-        ))
+        Ok(DetachedDisk {
+            root: backing,
+            first_ready: self.faults(node)?.first_ready().unwrap_or(SystemTime::UNIX_EPOCH),
+            unsynced,
+        })
     }
 
     /// Unmounts all disks and returns the errors. Blocks.

@@ -1,6 +1,6 @@
 //! `corrupt_file`: damages a file while its node is down.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use firedrill_backend::disk::{Damage, Damaged};
 use firedrill_core::history::HarnessKind;
@@ -19,7 +19,7 @@ const REFUSAL_GRACE: Duration = Duration::from_secs(3);
 pub struct CorruptFile {
     /// Nodes whose files are damaged.
     pub target: Target,
-    /// `bit_flip`, `truncate` or `torn_write`.
+    /// `bit_flip`, `truncate`, `zero_tail` or `torn_write`. Only `torn_write` spares data that was synced.
     pub damage: Damage,
     /// Text that the file's path below `{disk}` must contain, such as `.wal`. By default, the file is one that was
     /// written after the node first became ready.
@@ -41,7 +41,7 @@ impl FaultKind for CorruptFile {
     const VARIANTS: &'static [Variant] = &[
         Impact::Corruption.variant(2, "{ target: $node, damage: bit_flip }"),
         Impact::Corruption.variant(2, "{ target: $node, damage: truncate }"),
-        Impact::Corruption.variant(2, "{ target: $node, damage: torn_write }"),
+        Impact::Corruption.variant(2, "{ target: $node, damage: zero_tail }"),
     ];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
@@ -75,13 +75,21 @@ impl Injector for Corruption {
         let disks = fault.backend().fuse_disks()?;
         let mut evidence = fault.nodes().signal(fault.targets(), NodeSignal::Kill).await?;
         for node in fault.targets() {
-            let ((root, ready), CorruptFile { damage, path, .. }) = (disks.detach(node).await?, self.settings.clone());
-            let since = if path.is_some() { SystemTime::UNIX_EPOCH } else { ready };
+            let (disk, CorruptFile { damage, path, .. }) = (disks.detach(node).await?, self.settings.clone());
             let mut rng = fault.shared.streams.stream(&format!("disk:{}:{node}", fault.id()));
-            let apply = move || damage.apply(&root, &path.unwrap_or_default(), since, &mut rng);
+            let apply = move || damage.apply(&disk, path.as_deref(), &mut rng);
             let damaged = tokio::task::spawn_blocking(apply)
                 .await?
                 .map_err(|error| format!("{node}: {error}"))?;
+            let Some(damaged) = damaged else {
+                let text = format!(
+                    "fault {} had no effect: {node} had synced all its writes, so none could be torn; use `damage: \
+                     zero_tail` to corrupt synced data",
+                    fault.id()
+                );
+                fault.nodes().note(HarnessKind::NotTriggered, text);
+                continue;
+            };
             evidence.text += &format!("; {node}: {damaged}");
             disks.disk_faults(node)?.watch(fault.id(), damaged.clone());
             self.damaged.push((node.clone(), damaged));
@@ -105,7 +113,7 @@ impl Injector for Corruption {
         fault.clock().sleep(REFUSAL_GRACE).await;
         let (running, mut parts) = (fault.backend().running(), Vec::new());
         for (node, damaged) in self.damaged.iter().filter(|it| !running.contains(&it.0)) {
-            let (root, _) = disks.detach(node).await?;
+            let root = disks.detach(node).await?.root;
             let repair = damaged.repair(&root).map_or_else(
                 |error| format!("could not be repaired: {error}"),
                 |()| "was repaired".to_owned(),
