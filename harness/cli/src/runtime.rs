@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use firedrill_core::base::Exit;
+use firedrill_core::base::{Exit, REPEATED_SIGNAL_WINDOW, RunClock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::error::{Ended, OrExit as _};
@@ -25,11 +25,13 @@ pub(crate) fn try_block_on(work: impl Future<Output = Ended>) -> Ended {
     runtime.or_fail_to("start the runtime", Exit::Internal)?.block_on(work)
 }
 
-/// Counts SIGINT and SIGTERM over the lifetime of the command.
+/// Counts SIGINT and SIGTERM over the lifetime of the command. Those that closely follow the first count as one.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     count: u32,
+    /// Started by the first signal.
+    since_first: Option<RunClock>,
 }
 
 impl Signals {
@@ -38,6 +40,7 @@ impl Signals {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
             count: 0,
+            since_first: None,
         })
     }
 
@@ -48,22 +51,33 @@ impl Signals {
 
     /// Waits for the next signal and returns the total so far.
     pub(crate) async fn next(&mut self) -> u32 {
-        tokio::select! {
-        biased;
-        _ = self.interrupt.recv() => {}
-        _ = self.terminate.recv() => {}
+        loop {
+            tokio::select! {
+                biased;
+                _ = self.interrupt.recv() => {}
+                _ = self.terminate.recv() => {}
+            }
+            if self.add() {
+                return self.count;
+            }
         }
-        self.count += 1;
-        self.count
+    }
+
+    /// Counts a signal that has just arrived, unless it repeats the first. Returns whether it counted.
+    fn add(&mut self) -> bool {
+        let elapsed = self.since_first.map(|clock| clock.now().since(Default::default()));
+        self.since_first.get_or_insert_with(RunClock::start);
+        let is_new = elapsed.is_none_or(|elapsed| elapsed >= REPEATED_SIGNAL_WINDOW);
+        self.count += u32::from(is_new);
+        is_new
     }
 
     /// Returns whether any signal has arrived.
     pub(crate) fn any_received(&mut self) -> bool {
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        for signal in [&mut self.interrupt, &mut self.terminate] {
-            if signal.poll_recv(&mut context).is_ready() {
-                self.count += 1;
-            }
+        let arrived = [&mut self.interrupt, &mut self.terminate].map(|it| it.poll_recv(&mut context).is_ready());
+        if arrived.contains(&true) {
+            self.add();
         }
         self.count > 0
     }

@@ -44,7 +44,7 @@ pub use reorder::Reorder;
 pub use rng::RngStreams;
 pub use settings::{SettingsError, parse_settings};
 pub use sort::sort_nearly_sorted;
-pub use stop_signal::StopSignal;
+pub use stop_signal::{REPEATED_SIGNAL_WINDOW, StopSignal};
 pub use suggest::{closest, did_you_mean};
 pub use sync_time::sync_times;
 pub use task::{boxed, panic_message};

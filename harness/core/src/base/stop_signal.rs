@@ -1,8 +1,14 @@
 //! Signals that request a graceful shutdown.
 
+use std::time::Duration;
+
 use nix::sys::signal::Signal;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+/// Signals that reach the harness within this time are one request to stop. `timeout`, for example, signals its child and
+/// then the child's process group.
+pub const REPEATED_SIGNAL_WINDOW: Duration = Duration::from_millis(500);
 
 /// The signal that asks a node to shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

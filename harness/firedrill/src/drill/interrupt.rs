@@ -1,14 +1,14 @@
 //! Handles Ctrl-C and SIGTERM, so that all runs heal and tear down before the process exits.
 //!
 //! The first signal stops every run, and the process exits once they have ended. A second signal exits immediately, and
-//! the kernel kills the nodes.
+//! the kernel kills the nodes, unless that signal follows within [`REPEATED_SIGNAL_WINDOW`].
 
 use std::{
     io,
     sync::{Mutex, MutexGuard},
 };
 
-use firedrill_core::base::{Exit, lock};
+use firedrill_core::base::{Exit, REPEATED_SIGNAL_WINDOW, RunClock, lock};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
@@ -82,12 +82,18 @@ fn install_handlers() -> io::Result<SignalState> {
                 _ = terminate.recv() => TERMINATED,
             };
             notify.send_replace(true);
-            tokio::select! {
-                _ = run_count.wait_for(|active_runs| *active_runs == 0) => {}
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
+            let clock = RunClock::start();
+            let repeats_until = clock.now().plus(REPEATED_SIGNAL_WINDOW);
+            loop {
+                tokio::select! {
+                    _ = run_count.wait_for(|active_runs| *active_runs == 0) => return code,
+                    _ = interrupt.recv() => {}
+                    _ = terminate.recv() => {}
+                }
+                if clock.now() >= repeats_until {
+                    return code;
+                }
             }
-            code
         });
         std::process::exit(code)
     })?;

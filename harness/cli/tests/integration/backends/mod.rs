@@ -161,6 +161,7 @@ pub(crate) fn tests() -> Vec<Test> {
         failed_heal_exits_with_8_and_names_the_fault,
         externally_frozen_nodes_are_reported_and_measured,
         stalled_harness_is_inconclusive,
+        interrupt_that_is_repeated_at_once_still_heals,
         second_interrupt_lists_unhealed_faults_and_exits_with_8,
         interrupt_ends_batch_and_is_recorded_in_summary);
     for signal in [Signal::SIGINT, Signal::SIGTERM] {

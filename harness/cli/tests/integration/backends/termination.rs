@@ -156,12 +156,24 @@ pub(super) fn failed_heal_exits_with_8_and_names_the_fault() {
     assert_clean(&bench);
 }
 
+/// `timeout` signals its child, and then the child's process group.
+pub(super) fn interrupt_that_is_repeated_at_once_still_heals() {
+    let bench = Bench::new();
+    let (mut run, _) = start_frozen(&bench, "60s");
+    run.signal(Signal::SIGINT);
+    run.until("healing and stopping");
+    run.signal(Signal::SIGINT);
+    assert_eq!(run.wait(), Some(130));
+    assert_clean(&bench);
+}
+
 pub(super) fn second_interrupt_lists_unhealed_faults_and_exits_with_8() {
     let bench = Bench::new();
     let (mut run, nodes) = start_frozen(&bench, "60s");
     let tracer = trace_until_exit(nodes[0]);
     run.signal(Signal::SIGINT);
     run.until("healing and stopping");
+    pause(600);
     run.signal(Signal::SIGINT);
     for line in ["ended without healing", "fault 1-freeze", "firedrill heal"] {
         run.until(line);
