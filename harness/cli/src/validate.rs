@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use firedrill::{
     plan,
-    scenario::{OnSystemError, Problem, ScenarioError, load_preset},
+    scenario::{LoadedScenario, OnSystemError, Problem, ScenarioError, load_preset},
 };
 use firedrill_core::base::Exit;
 use serde_json::json;
@@ -21,8 +21,8 @@ Examples:
   firedrill validate scenarios/                 validate every .yaml file below scenarios/
   firedrill validate --format github my/*.yaml  annotate errors in a pull request
 
-Exits with 0 if every file is valid, and with 3 otherwise. A scenario that this machine or build cannot run gets a note
-but is still valid; `firedrill plan` fails on it.";
+Exits with 3 if a file is invalid, and with 4 if no backend of this build can run it. A scenario that needs another
+backend than the default gets a note. Whether this machine has the programs is not checked; see `firedrill doctor`.";
 
 /// Arguments of `validate`.
 #[derive(Debug, clap::Args)]
@@ -43,8 +43,9 @@ pub(crate) struct Args {
 struct Finding {
     path: String,
     result: Result<String, ScenarioError>,
-    /// Why the scenario cannot run here, if it cannot.
+    /// Why `run` would refuse the scenario with the default backend, if it would.
     unsupported: Option<String>,
+    exit: Exit,
 }
 
 impl Finding {
@@ -75,8 +76,15 @@ pub(crate) fn main(args: &Args) -> Ended {
         Format::Github => findings.iter().for_each(annotations),
         Format::Json => out_json(&findings.iter().map(as_json).collect::<Vec<_>>()),
     }
-    let are_valid = findings.iter().all(|finding| finding.result.is_ok());
-    Ok(if are_valid { Exit::Pass } else { Exit::Invalid })
+    Ok(Exit::worst(findings.iter().map(|finding| finding.exit)))
+}
+
+/// Returns the exit code and the reason with which `run` would refuse the scenario on `backend`, on any machine.
+fn refusal(loaded: &LoadedScenario, backend: &str) -> Option<(Exit, String)> {
+    match plan::plan(loaded, None, backend) {
+        Ok(plan) => plan::unsupported(&plan).map(|why| (Exit::Capability, why)),
+        Err(error) => Some((error.exit(), error.to_string())),
+    }
 }
 
 fn validate_file(path: &std::path::Path, system: Option<&str>) -> Finding {
@@ -91,22 +99,36 @@ fn validate_file(path: &std::path::Path, system: Option<&str>) -> Finding {
             Err(OnSystemError::Unsupported(why)) => unsupported = Some(why),
         }
     }
-    let unsupported = unsupported.or_else(|| {
-        let planned = plan::plan(loaded.as_ref().ok()?, None, firedrill_backend::ALL[0].name);
-        planned.err().map(|error| error.to_string())
-    });
+    let mut exit = match (&loaded, &unsupported) {
+        (Err(_), _) => Exit::Invalid,
+        (Ok(_), Some(_)) => Exit::Capability,
+        (Ok(_), None) => Exit::Pass,
+    };
+    let backends = &firedrill_backend::ALL;
+    if let (Ok(own), Exit::Pass) = (&loaded, exit)
+        && let Some((code, why)) = refusal(own, backends[0].name)
+    {
+        let runs_elsewhere = backends[1..].iter().any(|backend| refusal(own, backend.name).is_none());
+        exit = if runs_elsewhere { Exit::Pass } else { code };
+        unsupported = Some(why);
+    }
     Finding {
         path: path.display().to_string(),
         result: loaded.map(|loaded| loaded.scenario.name.to_string()),
         unsupported,
+        exit,
     }
 }
 
 fn print_human(finding: &Finding) {
     match &finding.result {
+        Ok(name) if finding.exit != Exit::Pass => {
+            out(&format!("refused {} {name}\n", finding.path));
+            note(finding.unsupported.as_deref().unwrap_or_default());
+        }
         Ok(name) => {
             let why = finding.unsupported.as_ref();
-            let remark = why.map_or(String::new(), |why| format!(" (cannot run here: {why})"));
+            let remark = why.map_or(String::new(), |why| format!(" (needs another backend: {why})"));
             out(&format!("ok      {} {name}{remark}\n", finding.path));
         }
         Err(error) => {
@@ -122,7 +144,8 @@ fn annotations(finding: &Finding) {
         out(&github("error", &finding.path, it.line, it.column, &text));
     }
     if let Some(why) = &finding.unsupported {
-        out(&github("notice", &finding.path, 0, 0, why));
+        let level = if finding.exit == Exit::Pass { "notice" } else { "error" };
+        out(&github(level, &finding.path, 0, 0, why));
     }
 }
 
@@ -133,7 +156,7 @@ fn as_json(finding: &Finding) -> serde_json::Value {
     json!({
         "path": finding.path,
         "scenario": finding.result.as_ref().ok(),
-        "valid": finding.result.is_ok(),
+        "valid": finding.exit == Exit::Pass,
         "problems": problems,
         "unsupported": finding.unsupported,
     })

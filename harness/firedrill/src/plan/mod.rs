@@ -17,7 +17,7 @@ pub(crate) use model::shifts_clocks;
 pub use model::{Plan, StepPlan, YamlError, default_namespace, record, to_yaml};
 pub(crate) use planner::check_manual_fault;
 pub use planner::plan;
-pub use requirements::{Preflight, missing, proxy_fallback};
+pub use requirements::{Preflight, missing, proxy_fallback, unsupported};
 pub use systems::build_system;
 pub(crate) use systems::systems;
 pub use table::{aligned, table};

@@ -23,6 +23,12 @@ backend::inventory::collect!(Preflight);
 /// Returns the first requirement of `plan` that this machine does not meet, with the remedy.
 #[must_use]
 pub fn missing(plan: &Plan) -> Option<String> {
+    unsupported(plan).or_else(|| missing_on_host(plan))
+}
+
+/// Returns why the plan's backend cannot run it on any machine, such as a setting that the backend would ignore.
+#[must_use]
+pub fn unsupported(plan: &Plan) -> Option<String> {
     // A backend that is not in this build is reported when the run starts.
     let backend = backend::find(&plan.backend)?;
     let ignored = |spec| unsupported_setting(plan, spec).or_else(|| unused_peers(plan, spec));
@@ -30,9 +36,8 @@ pub fn missing(plan: &Plan) -> Option<String> {
         return Some(reason);
     }
     let mut preflights = backend::inventory::iter::<Preflight>.into_iter();
-    if let Some(preflight) = preflights.find(|it| it.backend == backend.name) {
-        let on_packets = plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec));
-        return on_packets.or_else(|| (preflight.missing)(plan));
+    if preflights.any(|it| it.backend == backend.name) {
+        return None;
     }
     let refuse = |systems: &[SystemSpec], applies: &dyn Fn(&CommandSpec) -> bool, why: &str| {
         let system = systems.iter().find(|spec| command(spec).is_some_and(applies))?;
@@ -60,7 +65,7 @@ pub fn missing(plan: &Plan) -> Option<String> {
     let processes: Vec<SystemSpec> = plan.systems.iter().flat_map(|spec| variants(plan, spec)).collect();
     let (name, mut systems) = (backend.name, plan.systems.iter());
     let no_containers = format!("but the backend `{name}` does not use containers");
-    let unsupported = systems
+    systems
         .find_map(|spec| unsupported_operation(plan, spec, backend.images))
         .or_else(|| {
             let why = format!("runs an image, {no_containers}; use `--backend docker`");
@@ -74,7 +79,17 @@ pub fn missing(plan: &Plan) -> Option<String> {
         .or_else(|| {
             let why = format!("sets `volumes`, {no_containers}; remove it, or use `--backend docker`");
             refuse(&plan.systems, &|it| !backend.images && !it.volumes.is_empty(), &why)
-        });
+        })
+}
+
+fn missing_on_host(plan: &Plan) -> Option<String> {
+    let backend = backend::find(&plan.backend)?;
+    let mut preflights = backend::inventory::iter::<Preflight>.into_iter();
+    if let Some(preflight) = preflights.find(|it| it.backend == backend.name) {
+        let on_packets = plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec));
+        return on_packets.or_else(|| (preflight.missing)(plan));
+    }
+    let processes: Vec<SystemSpec> = plan.systems.iter().flat_map(|spec| variants(plan, spec)).collect();
     let image = |spec| command(spec)?.image.as_deref();
     let images: Vec<&str> = processes.iter().filter_map(image).collect();
     // A program inside an image does not need to be installed on the host.
@@ -83,8 +98,7 @@ pub fn missing(plan: &Plan) -> Option<String> {
         .steps
         .iter()
         .any(|step| step.fault.needs().contains(&Capability::LINKS));
-    unsupported
-        .or_else(|| (backend.missing)(&images))
+    (backend.missing)(&images)
         .or_else(|| processes.iter().find_map(|spec| missing_namespaces(plan, spec)))
         .or_else(|| on_host.find_map(system::missing))
         .or_else(|| plan.systems.iter().find_map(system::missing_driver))
