@@ -30,5 +30,6 @@ portable:
   timelines:
     - { needs: [system.kind=messaging], system: { gateways: 1, discovery: *discovery }, steps: *steps }
     - steps:
-        - { at: 0s, dns: { names: all, answer: empty, plane: client }, heal_after: 30s }
-        - { at: 2s, reset: { from: all, to: all, plane: client }, heal_after: 1s }
+        # The resets begin first, because a client without standing connections has none to reset once the name is gone.
+        - { at: 0s, reset: { from: all, to: all, plane: client }, heal_after: 2s }
+        - { at: 1s, dns: { names: all, answer: empty, plane: client }, heal_after: 30s }

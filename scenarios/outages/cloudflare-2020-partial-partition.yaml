@@ -30,6 +30,8 @@ portable:
   settle: { timeout: 90s }
   timelines:
     - needs: [system.driver, "load[0].send"]
-      not_carried_over: [the leader; a random node is the one that reaches both sides]
-      steps: [{ at: 0s, partition: { bridge: { random: 1 } }, heal_after: 30s }]
+      not_carried_over:
+        - the single cut link, on more than three nodes; one follower connects two halves
+        - the leader, if the system reports none; a random node is the one that reaches both sides
+      steps: [{ at: 0s, partition: { bridge: follower_or_random }, heal_after: 30s }]
     - steps: *steps

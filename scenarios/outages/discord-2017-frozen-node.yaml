@@ -19,7 +19,7 @@ scope:
   not_covered: &omitted [session servers that ran out of memory, the switch that turned sending off]
 system: { preset: chat }
 steps: &steps
-  - &freeze { at: 0s, every: 29s, times: 2, freeze: leader, heal_after: 18s }
+  - { at: 0s, every: 29s, times: 2, freeze: leader, heal_after: 18s }
   - &herd { at: 5s, every: 29s, times: 2, restart_clients: { share: 0.33 } }
 expect:
   recovery: ["deliver.time_to_full_recovery < 5s"]
@@ -29,7 +29,10 @@ portable:
   settle: { timeout: 90s }
   timelines:
     - { needs: [system.kind=messaging], steps: *steps }
-    - { needs: ["load[0].send"], steps: [{ at: 0s, every: 29s, times: 2, freeze: { random: 1 }, heal_after: 18s }, *herd] }
+    - needs: ["load[0].send"]
+      steps:
+        - &freeze { at: 0s, every: 29s, times: 2, freeze: leader_or_random, heal_after: 18s }
+        - *herd
     - not_carried_over: [sessions; the load's own connections are reset]
       steps:
         - *freeze

@@ -29,6 +29,6 @@ portable:
   settle: { timeout: 90s }
   timelines:
     - needs: [system.driver, "load[0].send"]
-      not_carried_over: [the promotion; a random node is cut off]
-      steps: [{ at: 0s, isolate: { target: { random: 1 }, plane: peer }, heal_after: 43s }]
+      not_carried_over: ["the promotion, if the system reports no leader; a random node is cut off"]
+      steps: [{ at: 0s, isolate: { target: leader_or_random, plane: peer }, heal_after: 43s }]
     - steps: *steps

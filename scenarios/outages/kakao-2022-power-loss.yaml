@@ -29,9 +29,11 @@ expect:
 portable:
   description: *description
   not_carried_over: *omitted
-  min_nodes: 2
   settle: { timeout: 90s }
   timelines:
+    - { needs: [system.nodes=1, system.kind=messaging], not_carried_over: &alone [the second server], steps: &one [{ at: 0s, power_loss: all, heal_after: 10s }] }
+    - { needs: [system.nodes=1, system.disk], not_carried_over: *alone, steps: *one }
+    - { needs: [system.nodes=1], not_carried_over: *alone, system: { disk: volatile }, steps: *one }
     - { needs: [system.kind=messaging], steps: *steps }
     - { needs: [system.disk], steps: *steps }
     - { system: { disk: volatile }, steps: *steps }

@@ -88,17 +88,25 @@ portable:
     - operator tools that share the failed network; the repair comes at a fixed time
   settle: { timeout: 90s }
   timelines:
+    - needs: [system.nodes=1, "load[0].send"]
+      not_carried_over: [&alone the cut between servers; the system has only one]
+      steps:
+        - &clients { at: 0s, reset: { from: all, to: all, plane: client }, heal_after: 30s }
+        - &restart { at: 50s, restart_clients: { share: 1 } }
+    - needs: [system.nodes=1]
+      not_carried_over:
+        - *alone
+        - &logins the logins of thousands of devices; the storm is the load's own connections, and 5 s at an assumed three times its rate
+        - &dip the second dip when users restart their apps
+      steps: [*clients, &storm { at: 30s, load: { factor: 3 }, heal_after: 5s }]
     - needs: ["load[0].send", system.peers]
       steps:
         - &backbone { at: 0s, partition: { all_nodes: true, plane: peer }, heal_after: 30s }
-        - &clients { at: 0s, reset: { from: all, to: all, plane: client }, heal_after: 30s }
-        - &restart { at: 50s, restart_clients: { share: 1 } }
+        - *clients
+        - *restart
     - { needs: [system.kind=messaging], steps: [*backbone, *clients, *restart] }
     - { needs: ["load[0].send"], not_carried_over: [the cut between servers; the system has no peers], steps: [*clients, *restart] }
-    - not_carried_over:
-        - the logins of thousands of devices; the storm is the load's own connections, and 5 s at an assumed three times its rate
-        - the second dip when users restart their apps
-      steps: [*backbone, *clients, { at: 30s, load: { factor: 3 }, heal_after: 5s }]
+    - { not_carried_over: [*logins, *dip], steps: [*backbone, *clients, *storm] }
 profiles:
   ramped:
     description: Admits users gradually after the repair, as in the mitigation meta-2021-ramped-return.

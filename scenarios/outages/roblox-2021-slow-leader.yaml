@@ -31,8 +31,8 @@ portable:
   settle: { timeout: 90s }
   timelines:
     - needs: [system.driver, "load[0].send"]
-      not_carried_over: [the leader; a random node is slow]
-      steps: [{ at: 0s, delay: { from: { random: 1 }, to: all, delay: 200ms }, heal_after: 30s }]
+      not_carried_over: ["the leader, if the system reports none; a random node is slow"]
+      steps: [{ at: 0s, delay: { from: leader_or_random, to: all, delay: 200ms }, heal_after: 30s }]
     - needs: ["load[0].put"]
       system: { disk: volatile }
       steps: [{ at: 0s, disk_delay: { target: leader, delay: 200ms, calls: [write, fsync] }, heal_after: 30s }]

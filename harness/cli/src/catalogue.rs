@@ -83,10 +83,13 @@ impl Catalogue {
     }
 }
 
-/// Returns the exit code for an outage that applies and did not pass. A resumed run may fail only in this analysis.
+/// Returns the exit code for the outages that did not pass. A resumed run may fail only in this analysis.
 pub(crate) fn exit_for_gaps(card: &Scorecard) -> Option<Exit> {
-    let has_gap = |row: &ScorecardRow| !matches!(row.verdict, OutageVerdict::Pass | OutageVerdict::NotApplicable);
-    card.rows.iter().any(has_gap).then_some(Exit::Inconclusive)
+    match card.rows.iter().map(|row| row.verdict).max()? {
+        OutageVerdict::Pass => None,
+        OutageVerdict::NotApplicable => Some(Exit::Capability),
+        OutageVerdict::NotRun | OutageVerdict::Inconclusive | OutageVerdict::Fail => Some(Exit::Inconclusive),
+    }
 }
 
 /// Reads the scorecard in `dir`, if it has one.
@@ -136,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outage_that_applies_and_did_not_pass_fails_the_batch() {
+    fn outage_that_did_not_pass_fails_the_batch() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("ours.yaml");
         fs::write(&file, "system: { preset: etcd, nodes: [a, b, c] }").unwrap();
@@ -149,20 +152,20 @@ portable: { description: X., not_carried_over: [y], timelines: [{ steps: [{ at: 
         let outage = scenarios::load(Path::new("../../scenarios/outages/github-2018-partition.yaml")).unwrap();
         let (no_roles, why) = replay(&outage, file.to_str().unwrap(), "process", false).unwrap_err();
         assert!(why.contains("`reports_status`"), "{why}");
-        for (verdict, is_gap) in [
-            (no_roles, true),
-            (invalid, true),
-            (OutageVerdict::Fail, true),
-            (OutageVerdict::NotApplicable, false),
+        for (verdict, exit) in [
+            (no_roles, Some(Exit::Inconclusive)),
+            (invalid, Some(Exit::Inconclusive)),
+            (OutageVerdict::Fail, Some(Exit::Inconclusive)),
+            (OutageVerdict::NotApplicable, Some(Exit::Capability)),
+            (OutageVerdict::Pass, None),
         ] {
             let rows = vec![ScorecardRow::without_run("x", verdict, String::new())];
             assert_eq!(
                 exit_for_gaps(&Scorecard {
                     system: String::new(),
                     rows
-                })
-                .is_some(),
-                is_gap
+                }),
+                exit
             );
         }
     }

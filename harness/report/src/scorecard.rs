@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     analysis::RunAnalysis,
     budget::BudgetVerdict,
+    fault_names::nodes_hit,
     headline::{answers, confirmed_data_loss, slowest_recoveries},
     html::STYLE,
     render_error::RenderError,
@@ -20,7 +21,14 @@ use crate::{
 
 /// The amount of a loss varies between runs, so only a larger increase counts.
 const LOSS_FACTOR: u64 = 10;
-const COLUMNS: [&str; 5] = ["outage", "verdict", "time to recover", "downtime", "writes lost"];
+const COLUMNS: [&str; 6] = [
+    "outage",
+    "verdict",
+    "time to recover",
+    "downtime",
+    "writes lost",
+    "nodes hit",
+];
 
 /// How a system fared in an outage, from the best result to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -70,6 +78,9 @@ pub struct ScorecardRun {
     pub dir: String,
     /// What the run did to the system.
     pub description: String,
+    /// The nodes that its faults hit.
+    #[serde(default)]
+    pub nodes_hit: BTreeSet<String>,
     /// Time to recover, downtime and lost writes of the worst class, as the run's summary prints them.
     pub headline: [String; 3],
     /// `None` unless the system recovered and the time was measured.
@@ -113,6 +124,12 @@ impl ScorecardRow {
             run: Some(ScorecardRun {
                 dir,
                 description: analysis.history.plan().description.clone(),
+                nodes_hit: analysis
+                    .history
+                    .faults
+                    .iter()
+                    .flat_map(|it| nodes_hit(&analysis.history, it))
+                    .collect(),
                 headline: answers.map(|it| it.values.first().map_or(it.status, |it| &it.text).to_owned()),
                 time_to_recover_ms: is_measured.then(|| slowest.rank()),
                 lost: loss.map(|it| it.lost),
@@ -129,6 +146,11 @@ impl ScorecardRow {
         first
             .into_iter()
             .chain(self.run.iter().flat_map(|it| it.headline.clone()))
+            .chain(
+                self.run
+                    .iter()
+                    .map(|it| Vec::from_iter(it.nodes_hit.iter().cloned()).join(", ")),
+            )
             .collect()
     }
 
@@ -305,6 +327,7 @@ mod tests {
             run: Some(ScorecardRun {
                 dir: "x/1".to_owned(),
                 description: String::new(),
+                nodes_hit: BTreeSet::new(),
                 headline: Default::default(),
                 time_to_recover_ms: None,
                 lost,

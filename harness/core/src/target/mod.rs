@@ -36,6 +36,10 @@ pub enum Target {
     Majority,
     /// A random node other than the one that leads the most shards. Responsive nodes are preferred.
     AnyFollower,
+    /// As `leader` if the system reports roles, and otherwise a random node.
+    LeaderOrRandom,
+    /// As `any_follower` if the system reports roles, and otherwise a random node.
+    FollowerOrRandom,
     /// The node that leads one shard.
     LeaderOf(ShardRef),
     /// The nodes that hold a replica of one shard and do not lead it.
@@ -104,6 +108,18 @@ pub const ALL: &[TargetInfo] = &[
         summary: "a random node other than the busiest leader",
         example: "any_follower",
         needs_observation: true,
+    },
+    TargetInfo {
+        name: "leader_or_random",
+        summary: "the leader if the system reports roles, and otherwise a random node",
+        example: "leader_or_random",
+        needs_observation: false,
+    },
+    TargetInfo {
+        name: "follower_or_random",
+        summary: "a follower if the system reports roles, and otherwise a random node",
+        example: "follower_or_random",
+        needs_observation: false,
     },
     TargetInfo {
         name: "leader_of",
@@ -266,9 +282,10 @@ pub fn busiest_leader(topology: &Topology, observations: &Observations) -> Optio
 pub fn check(target: &Target, topology: &Topology) -> Result<(), TargetError> {
     let nodes = topology.nodes.len();
     match target {
-        Target::Leader | Target::All | Target::Majority => require_nodes(nodes, 1, "majority"),
+        Target::Leader | Target::LeaderOrRandom | Target::All | Target::Majority => require_nodes(nodes, 1, "majority"),
         Target::Minority => require_nodes(nodes, 3, "minority"),
         Target::AnyFollower => require_nodes(nodes, 2, "any_follower"),
+        Target::FollowerOrRandom => require_nodes(nodes, 2, "follower_or_random"),
         Target::LeaderOf(shard) | Target::FollowersOf(shard) => topology.holders(shard.shard).map(|_| ()),
         Target::Zone(zone) => in_zone(topology, zone).map(|_| ()),
         Target::Node(name) => topology.node(name).map(|_| ()),
@@ -293,9 +310,14 @@ pub const fn needs_observation(target: &Target) -> bool {
         | Target::AnyFollower
         | Target::LeaderOf(_)
         | Target::FollowersOf(_) => true,
-        Target::All | Target::Zone(_) | Target::Node(_) | Target::Nodes(_) | Target::Random(_) | Target::Gateway(_) => {
-            false
-        }
+        Target::All
+        | Target::LeaderOrRandom
+        | Target::FollowerOrRandom
+        | Target::Zone(_)
+        | Target::Node(_)
+        | Target::Nodes(_)
+        | Target::Random(_)
+        | Target::Gateway(_) => false,
     }
 }
 
@@ -312,12 +334,14 @@ pub fn resolve(
 ) -> Result<Vec<NodeName>, TargetError> {
     check(target, topology)?;
     let nodes = topology.nodes.len();
+    let has_roles = observations.values().any(|it| !it.groups.is_empty());
     let chosen: Vec<NodeName> = match target {
         Target::All => topology.names(),
-        Target::Leader => vec![busiest(topology, observations)?],
+        Target::LeaderOrRandom | Target::FollowerOrRandom if !has_roles => sample(topology.names(), 1, rng),
+        Target::Leader | Target::LeaderOrRandom => vec![busiest(topology, observations)?],
         Target::Minority => sample_with_leader(topology, observations, (nodes - 1) / 2, rng),
         Target::Majority => sample_with_leader(topology, observations, nodes / 2 + 1, rng),
-        Target::AnyFollower => {
+        Target::AnyFollower | Target::FollowerOrRandom => {
             let leader = busiest(topology, observations)?;
             let mut others: Vec<_> = topology.names().into_iter().filter(|name| *name != leader).collect();
             if others.iter().any(|name| observations.contains_key(name)) {

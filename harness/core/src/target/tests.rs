@@ -149,5 +149,19 @@ fn every_documented_target_parses_and_is_listed_once() {
         assert_eq!(needs_observation(&target), info.needs_observation, "{name}");
         assert!(names.insert(info.name));
     }
-    assert_eq!(names.len(), 12);
+    assert_eq!(names.len(), 14);
+}
+
+#[test]
+fn role_is_used_if_the_system_reports_one_and_otherwise_any_node() {
+    for leader in ["n1", "n2", "n3"] {
+        let observations = observations(&[(leader, 4)]);
+        assert_eq!(pick(&Target::LeaderOrRandom, 3, &observations).unwrap(), [leader]);
+        assert_ne!(pick(&Target::FollowerOrRandom, 3, &observations).unwrap(), [leader]);
+    }
+    assert_eq!(pick(&Target::LeaderOrRandom, 1, &Observations::new()).unwrap(), ["n1"]);
+    assert_eq!(
+        pick(&Target::FollowerOrRandom, 3, &Observations::new()).unwrap().len(),
+        1
+    );
 }

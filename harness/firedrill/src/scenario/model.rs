@@ -161,7 +161,8 @@ pub struct PortableEntry {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TimelineEntry {
-    /// The keys that the system must have, such as `system.releases.bad`. `system.kind=messaging` also requires a value.
+    /// The keys that the system must have, such as `system.releases.bad`. `system.kind=messaging` also requires a value,
+    /// and `system.nodes=1` a single node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs: Vec<String>,
     /// What this timeline omits or substitutes, in addition to the section's list.

@@ -147,10 +147,14 @@ impl LoadedScenario {
     }
 }
 
-/// Returns whether `sections` has the key in `need`, with the value that follows any `=`.
+/// Returns whether `sections` has the key in `need`, with the value that follows any `=`. A list has its length as its value.
 fn meets(sections: &Value, need: &str) -> bool {
     match need.split_once('=') {
-        Some((key, value)) => value_at(sections, key).is_some_and(|it| it == value),
+        Some((key, value)) => value_at(sections, key).is_some_and(|it| match it {
+            Value::Array(list) => value.parse() == Ok(list.len()),
+            Value::Number(number) => number.to_string() == value,
+            other => other == value,
+        }),
         None => value_at(sections, need).is_some(),
     }
 }
