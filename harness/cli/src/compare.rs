@@ -27,12 +27,17 @@ Examples:
   firedrill compare /tmp/once /tmp/again        the same system twice: at most a 5% chance of a false `worse`
 
 B - A is how much longer B takes, and the interval is the confidence interval of that difference. `worse` and `better`
-mean that the difference is statistically significant and exceeds the measurement error; `noise` means that it is not.
-`inconclusive` means too few runs, and the output states how many are needed. This build analyzes all runs again.
-See docs/recovery-time.md.
+mean that the difference is statistically significant and exceeds the measurement error. `noise` means that the whole
+interval is too small to matter, and `undecided` that it is not. `inconclusive` means too few runs, and the output states
+how many are needed. This build analyzes all runs again. See docs/recovery-time.md.
 
-Exits with 6 if any metric is worse, 2 if there is nothing to compare, 5 if a run was left out because its history is
-truncated, and 0 otherwise. Two scorecards also give 6 for a new failure or loss, and 5 if one lacks a result.";
+Exit codes:
+  7  a run of B violated a check
+  6  a metric is worse, or a run of B exceeded a budget and no run of A failed
+  5  B may be worse: there are too few runs, an interval is too wide, or a run of B was inconclusive or incomplete
+  2  there is nothing to compare
+  0  B is no worse than A
+Two scorecards are compared outage by outage: 6 for a new failure or loss, and 5 if one lacks a result.";
 
 /// Arguments of `compare`.
 #[derive(Debug, clap::Args)]
@@ -48,7 +53,7 @@ pub(crate) struct Args {
     /// Compare only this metric, such as `downtime` or `time_to_first_success`; can be repeated
     #[arg(long = "metric", value_name = "NAME")]
     metrics: Vec<String>,
-    /// Exit with 5 unless every run of B passed, and each scenario has enough readings of each metric
+    /// Exit with 6 if a run of B exceeded a budget, even if runs of A did too; with scorecards, also compare the times
     #[arg(long)]
     strict: bool,
     /// Output format
@@ -129,27 +134,39 @@ pub(crate) fn main(args: &Args) -> Ended {
         }
         Format::Json => out_json(&comparison.document()),
     }
-    let worse = comparison.is_worse().then_some(Exit::Budget);
-    let own = worse.or_else(|| exit_for_strict(args, &a, &b, &comparison));
-    Ok(Exit::worst(own.into_iter().chain([exit_a, exit_b])))
+    let (exit, why) = verdict(args, &a, &b, &comparison).unzip();
+    why.as_deref().into_iter().for_each(note);
+    Ok(Exit::worst(exit.into_iter().chain([exit_a, exit_b])))
 }
 
-/// With `--strict`, prints what `comparison` leaves open and returns the exit code for it.
-fn exit_for_strict(args: &Args, a: &Readings, b: &Readings, comparison: &report::Comparison) -> Option<Exit> {
+/// Returns the exit code and its reason, unless the runs show that B is no worse than A.
+fn verdict(args: &Args, a: &Readings, b: &Readings, comparison: &report::Comparison) -> Option<(Exit, String)> {
+    if b.violated > 0 {
+        Some((Exit::Violation, format!("{} runs of B violated a check", b.violated)))
+    } else if comparison.is_worse() {
+        Some((Exit::Budget, "B is worse than A".to_owned()))
+    } else if b.failed > 0 && (a.failed == 0 || args.strict) {
+        Some((Exit::Budget, format!("{} runs of B exceeded a budget", b.failed)))
+    } else {
+        why_undecided(args, a, b, comparison).map(|why| (Exit::Inconclusive, format!("inconclusive: {why}")))
+    }
+}
+
+/// Returns why B may be worse than A although no metric shows it.
+fn why_undecided(args: &Args, a: &Readings, b: &Readings, comparison: &report::Comparison) -> Option<String> {
     let is_uncovered = |scenario: &&String| {
         let own = comparison.metrics.iter().filter(|it| it.key.scenario == **scenario);
         let names = Vec::from_iter(own.map(|it| it.key.metric().trim_end_matches("_ms")));
         names.is_empty() || args.metrics.iter().any(|it| !names.contains(&it.as_str()))
     };
-    let gap = match a.runs.keys().chain(b.runs.keys()).find(is_uncovered) {
-        _ if !args.strict => return None,
-        _ if b.excluded + b.inconclusive + b.failed > 0 => "not every run of B passed".to_owned(),
-        Some(scenario) => format!("{scenario} does not have each metric on both sides"),
-        None if comparison.is_inconclusive() => "there are too few readings; raise --repeat".to_owned(),
+    let why = match a.runs.keys().chain(b.runs.keys()).find(is_uncovered) {
+        _ if b.excluded + b.inconclusive > 0 => "not every run of B has a verdict",
+        Some(scenario) => return Some(format!("{scenario} does not have each metric on both sides")),
+        None if comparison.is_inconclusive() => "there are too few readings; raise --repeat, or choose with --metric",
+        None if comparison.may_be_worse() => "an interval is too wide to rule out a regression; raise --repeat",
         None => return None,
     };
-    note(&format!("inconclusive with --strict: {gap}"));
-    Some(Exit::Inconclusive)
+    Some(why.to_owned())
 }
 
 /// Compares verdicts and loss, and the times too if the outages were repeated.
@@ -174,7 +191,16 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
         true => {
             let (a, b) = (read(&dirs[0], a)?, read(&dirs[1], b)?);
             let times = report::compare(&a, &b, &args.metrics);
-            exits.extend(exit_for_strict(args, &a, &b, &times));
+            // An outage that fails on both sides is no regression, unless every run must pass.
+            let undecided = why_undecided(args, &a, &b, &times).map(|why| (Exit::Inconclusive, why));
+            let (exit, why) = if args.strict {
+                verdict(args, &a, &b, &times)
+            } else {
+                undecided
+            }
+            .unzip();
+            why.as_deref().into_iter().for_each(note);
+            exits.extend(exit);
             Some(times)
         }
         false => None,
@@ -197,7 +223,7 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
             &serde_json::json!({ "worse": is_worse, "outages": outages, "times": times.map(|it| it.document()) }),
         ),
     }
-    Ok(if is_worse { Exit::Budget } else { Exit::worst(exits) })
+    Ok(Exit::worst(exits.into_iter().chain(is_worse.then_some(Exit::Budget))))
 }
 
 /// Analyzes every run at or below `dir` again, so that a change in the analysis does not show up as a change in the
@@ -274,9 +300,17 @@ mod tests {
             Exit::Pass,
             "better"
         );
-        assert_eq!(run_compare(&at("before"), &at("before"), &[]), Exit::Pass, "noise");
+        assert_eq!(
+            run_compare(&at("before"), &at("before"), &["downtime"]),
+            Exit::Pass,
+            "noise"
+        );
         let one = at("before").join("scripted/1");
-        assert_eq!(run_compare(&one, &at("slow"), &[]), Exit::Pass, "one run is too few");
+        assert_eq!(
+            run_compare(&one, &at("slow"), &[]),
+            Exit::Inconclusive,
+            "one run is too few"
+        );
         let (before, slow) = (readings(&at("before")).unwrap().0, readings(&at("slow")).unwrap().0);
         let table = report::compare(&before, &slow, &["downtime".to_owned()]).table();
         let line = table
@@ -287,40 +321,40 @@ mod tests {
     }
 
     #[test]
-    fn strict_needs_passing_runs_and_every_metric() {
+    fn passes_only_if_the_runs_of_b_have_a_verdict_and_every_metric() {
         let dir = tempfile::tempdir().unwrap();
         runs_in(dir.path(), 1000, 5);
-        let a = Readings {
-            inconclusive: 0,
-            failed: 0,
-            ..readings(dir.path()).unwrap().0
+        let clean = readings(dir.path()).unwrap().0;
+        let with = |[failed, violated, inconclusive, excluded]: [usize; 4]| Readings {
+            failed,
+            violated,
+            inconclusive,
+            excluded,
+            ..clean.clone()
         };
-        for (metric, failed, excluded, passes) in [
-            ("downtime", 0, 0, true),
-            ("downtime", 1, 0, false),
-            ("downtime", 0, 1, false),
-            ("all_clear_after_heal", 0, 0, false),
+        let (none, failed) = ([0; 4], [1, 0, 0, 0]);
+        for (metric, a, b, strict, expected) in [
+            ("downtime", none, none, true, None),
+            ("downtime", none, failed, false, Some(Exit::Budget)),
+            ("downtime", failed, failed, false, None),
+            ("downtime", failed, failed, true, Some(Exit::Budget)),
+            ("downtime", [1, 1, 0, 0], [1, 1, 0, 0], false, Some(Exit::Violation)),
+            ("downtime", none, [0, 0, 1, 0], false, Some(Exit::Inconclusive)),
+            ("downtime", none, [0, 0, 0, 1], false, Some(Exit::Inconclusive)),
+            ("all_clear_after_heal", none, none, false, Some(Exit::Inconclusive)),
         ] {
-            let b = Readings {
-                failed,
-                excluded,
-                ..a.clone()
-            };
             let metrics = vec!["downtime".to_owned(), metric.to_owned()];
-            let comparison = report::compare(&a, &b, &metrics);
+            let comparison = report::compare(&with(a), &with(b), &metrics);
             let args = Args {
                 a: PathBuf::new(),
                 b: PathBuf::new(),
                 mitigation: false,
-                strict: true,
+                strict,
                 metrics,
                 format: Format::Json,
             };
-            assert_eq!(
-                exit_for_strict(&args, &a, &b, &comparison).is_none(),
-                passes,
-                "{metric} {failed} {excluded}"
-            );
+            let exit = verdict(&args, &with(a), &with(b), &comparison).map(|it| it.0);
+            assert_eq!(exit, expected, "{metric} {a:?} {b:?}");
         }
     }
 

@@ -3,31 +3,40 @@
 //! Each metric is compared by rank ([`firedrill_core::base::order::shift`]), which also works for skewed and censored
 //! times. Since many metrics are tested at once, each interval is widened so that all of them hold together with 95 %
 //! confidence (Bonferroni correction). A difference within the measurement error counts as noise regardless of the
-//! ranks.
+//! ranks. An interval that leaves room for a difference that matters is undecided.
 
-use firedrill_core::base::stats::{median, runs_needed, shift};
-use firedrill_recovery::Measurement;
+use firedrill_core::base::{
+    millis,
+    stats::{median, runs_needed, shift},
+};
+use firedrill_recovery::{BLIP_MAX, Measurement};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::{
-    readings::{Key, Readings},
+    readings::{Key, Readings, TIME_TO_IMPACT, Unit, WRITES_LOST},
     spread::{aligned, json_number},
 };
 
 /// Joint confidence level of all intervals.
 pub(crate) const CONFIDENCE_ALL: f64 = 0.95;
+/// A difference below this share of A's median does not matter.
+const NEGLIGIBLE_SHARE: f64 = 0.1;
+/// A time is too imprecise for a comparison if its error bound is this many times the difference that does not matter.
+const IMPRECISE_FACTOR: f64 = 4.0;
 
 /// The verdict for one metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
-    /// B is significantly larger than A.
+    /// B is significantly worse than A.
     Worse,
-    /// B is significantly smaller than A.
+    /// B is significantly better than A.
     Better,
-    /// The difference is not significant, or is within the measurement error.
+    /// The whole interval is within the metric's [tolerance](MetricComparison::tolerance).
     Noise,
+    /// The difference is not significant, but the interval reaches beyond the tolerance.
+    Undecided,
     /// There are too few runs to decide.
     Inconclusive,
 }
@@ -40,6 +49,7 @@ impl Change {
             Self::Worse => "worse",
             Self::Better => "better",
             Self::Noise => "noise",
+            Self::Undecided => "undecided",
             Self::Inconclusive => "inconclusive",
         }
     }
@@ -60,6 +70,9 @@ pub struct MetricComparison {
     pub interval: Option<(f64, f64)>,
     /// Measurement error. Differences up to this size are noise.
     pub bound: f64,
+    /// The largest difference that does not matter: both sides' measurement errors or a tenth of A's median, whichever is
+    /// larger, and for a time at least 250 ms.
+    pub tolerance: f64,
     /// The verdict.
     pub change: Change,
     /// Reason for an inconclusive verdict; otherwise empty.
@@ -80,16 +93,20 @@ pub struct Comparison {
 }
 
 /// Compares the headline metrics of two sets of runs. If `wanted` is not empty, compares only the metrics it names
-/// (without the unit suffix).
+/// (without the unit suffix). The time to impact is compared only if it is wanted, because an earlier impact harms no
+/// client unless another metric is worse too.
 #[must_use]
 pub fn compare(a: &Readings, b: &Readings, wanted: &[String]) -> Comparison {
+    let is_wanted = |key: &Key| match wanted {
+        [] => key.metric() != TIME_TO_IMPACT,
+        names => names.iter().any(|name| key.metric().trim_end_matches("_ms") == name),
+    };
     let keys: Vec<&Key> = a
         .metrics
         .keys()
         .chain(b.metrics.keys().filter(|key| !a.metrics.contains_key(*key)))
         .filter(|key| a.runs.contains_key(&key.scenario) && b.runs.contains_key(&key.scenario))
-        .filter(|key| key.is_headline())
-        .filter(|key| wanted.is_empty() || wanted.iter().any(|name| key.metric().trim_end_matches("_ms") == name))
+        .filter(|key| key.is_headline() && is_wanted(key))
         .filter(|key| reading_count(a, key) + reading_count(b, key) > 0)
         .collect();
     let compared = keys
@@ -117,19 +134,41 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
     let bound = a.bound(key).max(b.bound(key));
     let found = shift(&in_a, &in_b, confidence);
     let interval = found.and_then(|shift| shift.interval);
-    let change = match (found, interval) {
-        (Some(shift), Some(interval)) if interval.low > 0.0 && shift.estimate > bound => Change::Worse,
-        (Some(shift), Some(interval)) if interval.high < 0.0 && -shift.estimate > bound => Change::Better,
-        (Some(_), Some(_)) => Change::Noise,
-        _ => Change::Inconclusive,
-    };
-    let why = if change == Change::Inconclusive {
-        match runs_needed(confidence) {
-            Some(needed) => format!("too few runs: {needed} readings on each side are needed"),
-            None => "too few runs".to_owned(),
-        }
+    let least = if key.unit() == Unit::Millis {
+        millis(BLIP_MAX)
     } else {
-        String::new()
+        0.0
+    };
+    let share = median(&in_a).filter(|it| it.is_finite()).unwrap_or(0.0) * NEGLIGIBLE_SHARE;
+    // Runs with wide error bounds, as on an overloaded host, must not make every difference look like noise.
+    let is_imprecise = key.unit() == Unit::Millis && bound > IMPRECISE_FACTOR * share.max(least);
+    let errors = if is_imprecise { 0.0 } else { a.bound(key) + b.bound(key) };
+    let tolerance = errors.max(share).max(least);
+    let (larger, smaller) = match key.metric() {
+        TIME_TO_IMPACT => (Change::Better, Change::Worse),
+        _ => (Change::Worse, Change::Better),
+    };
+    // The ranks would overlook one such run among many.
+    let is_grave = |value: &f64| value.is_infinite() || (key.metric() == WRITES_LOST && *value > 0.0);
+    let has_new_failure = !in_a.is_empty() && in_b.iter().any(is_grave) && !in_a.iter().any(is_grave);
+    let change = match found.zip(interval) {
+        _ if has_new_failure => larger,
+        Some((shift, interval)) if interval.low > 0.0 && shift.estimate > bound => larger,
+        Some((shift, interval)) if interval.high < 0.0 && -shift.estimate > bound => smaller,
+        Some((_, interval)) if interval.high.max(-interval.low) <= tolerance && !is_imprecise => Change::Noise,
+        Some(_) => Change::Undecided,
+        None => Change::Inconclusive,
+    };
+    let why = match runs_needed(confidence) {
+        _ if change != Change::Inconclusive => String::new(),
+        _ if reading_count(a, key).min(reading_count(b, key)) == 0 => {
+            format!(
+                "only one side has `{}`; choose other metrics with --metric",
+                key.label()
+            )
+        }
+        Some(needed) => format!("too few runs: {needed} readings on each side are needed"),
+        None => "too few runs".to_owned(),
     };
     MetricComparison {
         key: key.clone(),
@@ -138,6 +177,7 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         difference: found.map(|shift| shift.estimate),
         interval: interval.map(|interval| (interval.low, interval.high)),
         bound,
+        tolerance,
         change,
         why,
         unresolved: (
@@ -157,7 +197,10 @@ fn notes(a: &Readings, b: &Readings) -> Vec<String> {
             notes.push(format!("{} runs of {name} did not complete: excluded", here.excluded));
         }
         if here.failed > 0 {
-            notes.push(format!("{} runs of {name} failed", here.failed));
+            notes.push(format!(
+                "{} runs of {name} failed, {} of them by violating a check",
+                here.failed, here.violated
+            ));
         }
         if here.inconclusive > 0 {
             notes.push(format!("{} runs of {name} are inconclusive", here.inconclusive));
@@ -188,6 +231,18 @@ impl Comparison {
     #[must_use]
     pub fn is_inconclusive(&self) -> bool {
         self.metrics.iter().any(|metric| metric.change == Change::Inconclusive)
+    }
+
+    /// Returns whether any undecided metric may be worse by more than its tolerance.
+    #[must_use]
+    pub fn may_be_worse(&self) -> bool {
+        let undecided = self.metrics.iter().filter(|metric| metric.change == Change::Undecided);
+        undecided
+            .filter_map(|it| Some((it, it.interval?)))
+            .any(|(it, (low, high))| {
+                let worst = if it.key.metric() == TIME_TO_IMPACT { -low } else { high };
+                worst.max(it.bound) > it.tolerance
+            })
     }
 
     /// Formats the comparison as a table, followed by totals and caveats.
@@ -231,10 +286,11 @@ impl Comparison {
         let mut out = aligned(&lines);
         let count = |change| self.metrics.iter().filter(|metric| metric.change == change).count();
         out.push_str(&format!(
-            "\n  {} worse, {} better, {} noise, {} inconclusive\n",
+            "\n  {} worse, {} better, {} noise, {} undecided, {} inconclusive\n",
             count(Change::Worse),
             count(Change::Better),
             count(Change::Noise),
+            count(Change::Undecided),
             count(Change::Inconclusive)
         ));
         out.push_str(&format!(
@@ -276,6 +332,7 @@ impl Comparison {
                     "difference": number(metric.difference),
                     "interval": metric.interval.map(|(low, high)| [json_number(low), json_number(high)]),
                     "bound": metric.bound,
+                    "tolerance": metric.tolerance,
                     "change": metric.change,
                     "why": metric.why,
                 })
@@ -334,6 +391,70 @@ mod tests {
         assert_eq!(found.change, Change::Noise, "{found:?}");
         assert!(found.interval.unwrap().0 > 0.0, "the ranks alone would call it worse");
         assert_eq!(change(&constant(1000.0), &constant(1025.0)).change, Change::Worse);
+    }
+
+    #[test]
+    fn wide_interval_is_undecided() {
+        let mixed = |other: f64| {
+            readings(
+                &[3000.0, other]
+                    .repeat(4)
+                    .into_iter()
+                    .map(|it| json!(it))
+                    .collect::<Vec<_>>(),
+            )
+        };
+        for (other, may_be_worse) in [(9000.0, true), (500.0, false)] {
+            assert_eq!(change(&mixed(3000.0), &mixed(other)).change, Change::Undecided);
+            assert_eq!(compare(&mixed(3000.0), &mixed(other), &[]).may_be_worse(), may_be_worse);
+        }
+    }
+
+    #[test]
+    fn imprecise_runs_are_undecided() {
+        let with_bound = |ms| runs(|_, run| run.recovery[0].bounds_ms = [("downtime_ms".to_owned(), ms)].into());
+        assert!(compare(&with_bound(20.0), &with_bound(5000.0), &[]).may_be_worse());
+        assert!(!compare(&with_bound(20.0), &with_bound(400.0), &[]).may_be_worse());
+    }
+
+    /// Returns eight runs, each changed by `change`.
+    fn runs(change: impl Fn(usize, &mut crate::RunResult)) -> Readings {
+        let mut readings = Readings::default();
+        for index in 0..8 {
+            let mut run = run(&json!(1000.0), 0);
+            change(index, &mut run);
+            readings.add_run(Some(&run));
+        }
+        readings
+    }
+
+    #[test]
+    fn later_impact_is_no_regression() {
+        let impact_after = |ms| runs(|_, run| run.recovery[0].time_to_impact_ms = Measurement::count(ms));
+        let (early, late, wanted) = (impact_after(10.0), impact_after(1000.0), ["time_to_impact".to_owned()]);
+        assert!(!compare(&early, &late, &[]).is_worse() && !compare(&late, &early, &[]).is_worse());
+        assert_eq!(compare(&early, &late, &wanted).metrics[0].change, Change::Better);
+        assert_eq!(compare(&late, &early, &wanted).metrics[0].change, Change::Worse);
+    }
+
+    #[test]
+    fn one_run_that_loses_writes_or_never_recovers_is_worse() {
+        let losing = |first: u64, others: u64| {
+            runs(|index, run| {
+                let lost = if index == 0 { first } else { others };
+                run.data_loss = Some(firedrill_check::DataLoss {
+                    acknowledged: 500,
+                    lost,
+                    ..Default::default()
+                });
+            })
+        };
+        assert!(compare(&losing(0, 0), &losing(1, 0), &[]).is_worse());
+        assert!(compare(&losing(5, 5), &losing(50, 50), &[]).is_worse());
+        assert!(!compare(&losing(5, 5), &losing(5, 5), &[]).is_worse());
+        let mut once_never = runs(|_, _| {});
+        once_never.add_run(Some(&run(&json!("never"), 0)));
+        assert!(compare(&runs(|_, _| {}), &once_never, &[]).is_worse());
     }
 
     #[test]

@@ -8,10 +8,14 @@ use serde::Serialize;
 
 use crate::run_json::RunResult;
 
-/// The metrics used in statistics, with their units, in the order of the recovery table. Lower is better for all of
-/// them.
+/// The metric for the time to impact, which is the only one for which higher is better.
+pub(crate) const TIME_TO_IMPACT: &str = "time_to_impact_ms";
+/// The metric for the acknowledged writes that a run lost. It covers all systems and has no class.
+pub(crate) const WRITES_LOST: &str = "writes_lost";
+
+/// The metrics used in statistics, with their units, in the order of the recovery table.
 pub const METRICS: &[(&str, Unit)] = &[
-    ("time_to_impact_ms", Unit::Millis),
+    (TIME_TO_IMPACT, Unit::Millis),
     ("detect_ms", Unit::Millis),
     ("failover_ms", Unit::Millis),
     ("time_to_first_success_ms", Unit::Millis),
@@ -27,6 +31,7 @@ pub const METRICS: &[(&str, Unit)] = &[
     ("downtime_ms", Unit::Millis),
     ("relapses", Unit::Count),
     ("lost_user_seconds", Unit::UserSeconds),
+    (WRITES_LOST, Unit::Count),
 ];
 
 /// The unit of a metric.
@@ -74,7 +79,7 @@ pub struct Key {
     pub system: String,
     /// The fault's id, or `run`.
     pub fault: String,
-    /// The class of operations.
+    /// The class of operations. Empty for `writes_lost`.
     pub class: String,
     /// `all`, or a label such as `zone:europe`.
     pub group: String,
@@ -101,14 +106,15 @@ impl Key {
     pub fn is_headline(&self) -> bool {
         self.fault == firedrill_recovery::RUN
             && self.group == firedrill_recovery::ALL_CLIENTS
-            && firedrill_core::history::Class::named(&self.class).is_some_and(|class| class.info().headline)
+            && (self.metric() == WRITES_LOST
+                || firedrill_core::history::Class::named(&self.class).is_some_and(|class| class.info().headline))
     }
 
     /// Returns the label used in tables, without the unit.
     #[must_use]
     pub fn label(&self) -> String {
         let metric = self.metric().trim_end_matches("_ms").replace('_', " ");
-        format!("{} {metric}", self.class)
+        format!("{} {metric}", self.class).trim_start().to_owned()
     }
 }
 
@@ -125,6 +131,8 @@ pub struct Readings {
     pub inconclusive: usize,
     /// Number of included runs that exceeded a budget or violated a check.
     pub failed: usize,
+    /// Number of those runs that violated a check.
+    pub violated: usize,
     /// The distinct values of each version field across the runs.
     pub versions: BTreeMap<String, BTreeSet<String>>,
 }
@@ -149,6 +157,7 @@ impl Readings {
         };
         self.inconclusive += usize::from(exit == Exit::Inconclusive);
         self.failed += usize::from(matches!(exit, Exit::Budget | Exit::Violation));
+        self.violated += usize::from(exit == Exit::Violation);
         *self.runs.entry(run.scenario.clone()).or_default() += 1;
         let versions = run.versions.iter().map(|(name, value)| (name.as_str(), value));
         for (name, value) in versions.chain([("backend", &run.backend)]) {
@@ -166,6 +175,22 @@ impl Readings {
                 };
                 self.metrics.entry(key).or_default().extend(row.column(metric));
             }
+        }
+        if let Some((loss, row)) = run.data_loss.zip(run.recovery.first()) {
+            let key = Key {
+                scenario: run.scenario.clone(),
+                system: row.system.clone(),
+                fault: firedrill_recovery::RUN.to_owned(),
+                class: String::new(),
+                group: firedrill_recovery::ALL_CLIENTS.to_owned(),
+                place: METRICS.len() - 1,
+            };
+            #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+            let reading = match (loss.lost, loss.unverified) {
+                (0, 1..) => Measurement::Unresolved,
+                (lost, _) => Measurement::count(lost as f64),
+            };
+            self.metrics.entry(key).or_default().push(reading);
         }
     }
 
@@ -248,6 +273,7 @@ pub(crate) mod tests {
                 Verdict::Unknown
             },
             exit_code,
+            data_loss: None,
             versions: versions.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             recovery: vec![Row {
                 fault: "run".to_owned(),
@@ -354,7 +380,7 @@ pub(crate) mod tests {
         let mut incomplete = document.clone();
         incomplete["recovery"][0].as_object_mut().unwrap().remove("downtime_ms");
         assert!(serde_json::from_value::<RunResult>(incomplete).is_err());
-        for (metric, unit) in METRICS {
+        for (metric, unit) in METRICS.iter().filter(|(name, _)| *name != WRITES_LOST) {
             assert!(row.contains_key(*metric), "{metric}");
             assert!(read.recovery[0].column(metric).is_some(), "{metric}");
             assert_eq!(metric.ends_with("_ms"), *unit == Unit::Millis, "{metric}");

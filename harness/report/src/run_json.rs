@@ -44,6 +44,8 @@ pub struct RunResult {
     pub exit_code: u8,
     /// The recovery table.
     pub recovery: Vec<Row>,
+    /// The acknowledged and the lost writes. Null if data loss was not checked.
+    pub data_loss: Option<firedrill_check::DataLoss>,
     /// Versions of the harness and its platform.
     pub versions: BTreeMap<String, String>,
 }
@@ -59,6 +61,7 @@ impl RunResult {
             verdict: analysis.verdict(),
             exit_code: analysis.exit().code(),
             recovery: analysis.rows().cloned().collect(),
+            data_loss: crate::headline::data_loss(analysis).ok(),
             versions: header.versions.clone(),
         }
     }
@@ -99,8 +102,6 @@ pub struct RunDocument<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<&'a str>,
     faults: Vec<FaultDocument<'a>>,
-    /// Null if data loss was not checked.
-    data_loss: Option<firedrill_check::DataLoss>,
     /// Distributions over faults of the same kind.
     repeated: &'a [FaultDistribution],
     /// Admin operations: their phases and their impact on clients and replicas.
@@ -207,7 +208,6 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
                 bursts: fault.bursts,
             })
             .collect(),
-        data_loss: crate::headline::data_loss(analysis).ok(),
         repeated: &analysis.repeated,
         operations: analysis.operations.clone(),
         pod_restarts: pod_restarts::breakdowns(analysis),
