@@ -65,6 +65,7 @@ impl Mqtt {
 
     pub fn features(&self) -> DriverFeatures {
         DriverFeatures {
+            general_purpose: true,
             description: format!(
                 "MQTT 5 at QoS 1 with the codec of rumqttc 0.25, without reconnects or resends. The keepalive is {} s.",
                 self.keepalive_seconds

@@ -264,6 +264,7 @@ impl System for Postgres {
 
     fn features() -> DriverFeatures {
         DriverFeatures {
+            general_purpose: true,
             description: "tokio-postgres 0.7, which neither retries nor reconnects. The driver looks for the primary \
                           every 25 ms, and puts wait for one of 32 connections to it."
                 .to_owned(),

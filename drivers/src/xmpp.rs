@@ -61,6 +61,7 @@ pub struct Xmpp;
 /// It takes no credentials, because it registers an account for each user.
 pub fn features() -> DriverFeatures {
     DriverFeatures {
+        general_purpose: true,
         description: "tokio-xmpp 6, with stream management but without resumption".to_owned(),
         sessions: true,
         tls: true,

@@ -167,6 +167,8 @@ class Driver:
     routes = False
     #: Whether a put or send that is repeated with the same `item` takes effect at most once.
     idempotent = False
+    #: Whether the driver serves several kinds of load. Otherwise a run warns of each method that its load does not use.
+    general_purpose = False
     #: Whether the driver applies `credentials`, and `tls`. Otherwise a scenario that sets them is refused.
     accepts_credentials = accepts_tls = False
     #: The same for `shards`, `Session.group` and `Operation.local`.
@@ -333,6 +335,7 @@ class _Service(driver_pb2_grpc.DriverServicer):
                 consumer_groups=driver.accepts_consumer_groups,
                 registers=self.has("compare_and_set"),
                 local_reads=driver.accepts_local_reads,
+                general_purpose=driver.general_purpose,
             )
         except Exception as error:
             _crash(error)

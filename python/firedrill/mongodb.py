@@ -37,7 +37,7 @@ async def call(operation, timeout):
 
 
 class MongoDriver(Driver):
-    routes = idempotent = accepts_local_reads = True
+    routes = idempotent = accepts_local_reads = general_purpose = True
     errors = (PyMongoError,)
 
     def __init__(self, w, election_timeout_ms):

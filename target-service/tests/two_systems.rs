@@ -60,9 +60,10 @@ pub(super) fn fault_is_attributed_to_its_system_and_users_spill_over() {
     };
     assert_eq!(
         systems("1-partition"),
-        BTreeSet::from(["w"]),
-        "the fault is attributed to its system"
+        BTreeSet::from(["t", "w"]),
+        "users spill over, so the fault can affect both"
     );
+    assert_eq!(fault["system"], "w");
     assert_eq!(systems("run"), BTreeSet::from(["t", "w"]));
     for budget in run["budgets"].as_array().expect("budgets") {
         assert_eq!(budget["verdict"], "pass", "{budget}");

@@ -229,6 +229,7 @@ impl System for Nats {
 
     fn features() -> DriverFeatures {
         DriverFeatures {
+            general_purpose: true,
             description: "async-nats 0.53 without server discovery. It always reconnects once to the same address; \
                           the driver drops that connection and reports its pending publishes as unknown."
                 .to_owned(),

@@ -217,6 +217,7 @@ impl System for RabbitMq {
 
     fn features() -> DriverFeatures {
         DriverFeatures {
+            general_purpose: true,
             description: "lapin 4 without automatic recovery. The broker itself resends unconfirmed publishes to a \
                           new queue leader."
                 .to_owned(),

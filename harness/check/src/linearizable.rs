@@ -31,7 +31,7 @@ pub struct Request<'a> {
     pub sent: Nanos,
     /// When it ended.
     pub done: Nanos,
-    /// The node that it went to, `final read`, or empty.
+    /// The node that it went to. If that is not known, it is `final read` for a read after the load, and otherwise empty.
     pub origin: &'a str,
 }
 
@@ -61,7 +61,7 @@ pub fn requests(system: &SystemView) -> impl Iterator<Item = Request<'_>> {
         has_failed: false,
         sent: it.began,
         done: it.at,
-        origin: "final read",
+        origin: it.node.as_deref().unwrap_or("final read"),
     }))
 }
 

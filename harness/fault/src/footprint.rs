@@ -50,4 +50,12 @@ impl Footprint {
             ..Self::of(vec!["clients".to_owned()])
         }
     }
+
+    /// Returns the footprint of a fault that pauses, disconnects or restarts some sessions.
+    pub(crate) fn sessions() -> Self {
+        Self {
+            scope: FaultScope::Sessions,
+            ..Self::clients()
+        }
+    }
 }

@@ -11,6 +11,7 @@ use crate::{
     backlog::{Backlog, BacklogBuilder, UsualBacklog},
     baseline::{Baseline, SteadySamples},
     episode::Episode,
+    held_sessions::HeldSessions,
     outage::WINDOW,
     sample::{Members, Sample, Sampler, load_window},
     thinning::{Thinner, Totals},
@@ -81,14 +82,19 @@ pub(crate) fn collect<'a>(sampler: &Sampler<'a>, episodes: &[Episode], subsets: 
         }
     };
     let mut collectors: Vec<_> = subsets.iter().zip(normal).map(start).collect();
+    let held = match delivers {
+        true => HeldSessions::of(history, sampler.system),
+        false => HeldSessions::default(),
+    };
     scan(Nanos(0)..Nanos(u64::MAX), &mut |index, sample| {
         let collector = &mut collectors[index];
         // A loss that the guarantee allows has its own budget, and is no backlog.
         if let Some(backlog) = collector.backlog.as_mut().filter(|_| sample.ok || !allows_loss) {
             backlog.add(sample);
         }
+        let is_held = collector.baseline.is_some_and(|it| held.delayed(sample, it.p99_max));
         match &mut collector.thinner {
-            _ if !load.contains(&sample.intended) => {}
+            _ if is_held || !load.contains(&sample.intended) => {}
             Some(thinner) => thinner.add(sample),
             None => collector.all.push(*sample),
         }

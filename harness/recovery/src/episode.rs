@@ -35,6 +35,8 @@ pub struct Episode {
     pub horizon: Nanos,
     /// The affected shards. Empty means all.
     pub shards: Vec<String>,
+    /// The targets of the fault, or of all faults for the whole run.
+    pub targets: Vec<String>,
     /// The start and end of each other fault, sorted by start.
     pub others: Vec<(Nanos, Option<Nanos>)>,
 }
@@ -50,12 +52,40 @@ impl Episode {
         at >= self.horizon && self.others.binary_search_by_key(&self.horizon, |it| it.0).is_ok()
     }
 
+    /// Returns whether another fault, or the system's reaction to its end, overlaps the time from `from` to `to`.
+    pub(crate) fn has_other_fault(&self, from: Nanos, to: Nanos) -> bool {
+        let mut begun = self.others.iter().take_while(|(begin, _)| *begin < to);
+        begun.any(|(_, ended)| ended.is_none_or(|ended| from <= ended.plus(REACTION)))
+    }
+
     /// Returns whether a disturbance from `onset` to `end` began and ended with a later fault.
     pub(crate) fn caused_by_later(&self, onset: Nanos, end: Nanos) -> bool {
         let earliest = self.effective.plus(SEPARATION).max(onset.minus(REACTION));
         let later = &self.others[self.others.partition_point(|(begin, _)| *begin < earliest)..];
         let mut near = later.iter().take_while(|(begin, _)| *begin <= onset);
         near.any(|(_, ended)| ended.is_none_or(|ended| end <= ended.plus(REACTION)))
+    }
+
+    /// Moves the value of a time to first success that lies beyond the next fault's start towards the time to recover. Its
+    /// limits stay the same.
+    ///
+    /// A sparse series can meet one burst after another, and so have no success long after the others have recovered.
+    pub(crate) fn up_to_recovery(&self, first_success: Measurement, recovered: Measurement) -> Measurement {
+        let next_fault = millis(self.horizon.since(self.effective));
+        match (first_success, recovered.value()) {
+            (Measurement::Value { value, below, above }, Some(outage))
+                if self.superseded(self.horizon) && outage > 0.0 && value > outage.max(next_fault) =>
+            {
+                let earlier = (value - outage).min(below);
+                let rounded = |ms: f64| (ms * 1e3).round() / 1e3;
+                Measurement::Value {
+                    value: rounded(value - earlier),
+                    below: rounded(below - earlier),
+                    above: rounded(above + earlier),
+                }
+            }
+            _ => first_success,
+        }
     }
 
     /// Lowers the lower limit of a time counted from `origin` by the part that falls after the next fault's start:
@@ -83,9 +113,10 @@ pub(crate) fn start(fault: &FaultWindow) -> Nanos {
 /// Returns one episode for the whole run and one for each fault or burst that took effect.
 #[must_use]
 pub fn episodes(history: &History, system: &SystemView) -> Vec<Episode> {
-    let confirmed: Vec<&FaultWindow> = history
-        .faults_of(&system.name)
+    let confirmed: Vec<FaultWindow> = history
+        .faults_affecting(system)
         .filter(|f| f.effective.is_some() && (f.outcome == FaultOutcome::Installed || f.bursts > 0))
+        .map(|fault| seen_from(system, fault.clone()))
         .collect();
     let load_end = history.load_end();
     let mut episodes = vec![whole_run(history, &confirmed, load_end)];
@@ -98,6 +129,14 @@ pub fn episodes(history: &History, system: &SystemView) -> Vec<Episode> {
         episodes.push(fault_episode(fault, others, load_end));
     }
     episodes
+}
+
+/// Removes the nodes and shards from a fault of another system, because the same names mean different things there.
+fn seen_from(system: &SystemView, mut fault: FaultWindow) -> FaultWindow {
+    if fault.system != system.name {
+        (fault.targets, fault.shards) = (Vec::new(), Vec::new());
+    }
+    fault
 }
 
 /// Returns whether one is a burst of the other, which makes them the same fault rather than overlapping faults.
@@ -127,11 +166,12 @@ fn fault_episode(fault: &FaultWindow, mut others: Vec<(Nanos, Option<Nanos>)>, l
         heals: fault.healed.is_some() || fault.heal_requested.is_some() || fault.heal_failed.is_some(),
         horizon: horizon.max(effective),
         shards: fault.shards.clone(),
+        targets: fault.targets.clone(),
         others,
     }
 }
 
-fn whole_run(history: &History, confirmed: &[&FaultWindow], load_end: Nanos) -> Episode {
+fn whole_run(history: &History, confirmed: &[FaultWindow], load_end: Nanos) -> Episode {
     let effective = confirmed
         .iter()
         .filter_map(|f| f.effective)
@@ -139,7 +179,7 @@ fn whole_run(history: &History, confirmed: &[&FaultWindow], load_end: Nanos) -> 
         .or_else(|| history.phases.start(Phase::Disturb))
         .or_else(|| history.phases.start(Phase::Steady))
         .unwrap_or_default();
-    let ended: Option<Vec<Nanos>> = confirmed.iter().map(|f| f.ended()).collect();
+    let ended: Option<Vec<Nanos>> = confirmed.iter().map(FaultWindow::ended).collect();
     let mut shards: Vec<String> = Vec::new();
     // A fault that names no shards may affect all of them.
     if confirmed.iter().all(|f| !f.shards.is_empty()) {
@@ -157,6 +197,7 @@ fn whole_run(history: &History, confirmed: &[&FaultWindow], load_end: Nanos) -> 
             .any(|f| f.healed.is_some() || f.heal_requested.is_some()),
         horizon: load_end.max(effective),
         shards,
+        targets: confirmed.iter().flat_map(|f| f.targets.clone()).collect(),
         others: Vec::new(),
     }
 }
@@ -194,6 +235,23 @@ mod tests {
         let episode = fault_episode(&first, others, at(1000));
         assert_eq!(episode.healed, Some(at(40)), "the chain of overlaps ends at 40");
         assert_eq!(episode.horizon, at(90));
+    }
+
+    #[test]
+    fn first_success_beyond_the_next_fault_is_shown_near_the_recovery() {
+        let episode = fault_episode(
+            &fault("1", 0, Some(4000)),
+            vec![(at(7000), Some(at(11_000)))],
+            at(60_000),
+        );
+        let starved = episode.widen(Some(at(0)), Measurement::millis(33_000.0, 100.0));
+        for (recovered, value) in [(6600.0, 6900.0), (13_000.0, 13_000.0), (40_000.0, 33_000.0)] {
+            let shown = episode.up_to_recovery(starved, Measurement::millis(recovered, 50.0));
+            assert_eq!(
+                (shown.value(), shown.low(), shown.high()),
+                (Some(value), Some(6900.0), Some(33_100.0))
+            );
+        }
     }
 
     #[test]

@@ -17,6 +17,7 @@ mod full_recovery;
 mod gaps;
 mod goodput;
 mod harness_lag;
+mod held_sessions;
 mod lost_work;
 mod measurement;
 mod outage;

@@ -37,6 +37,9 @@ pub struct SystemRecovery {
     pub baselines: BTreeMap<Class, Baseline>,
     /// The outages of each class, over all clients.
     pub outages: BTreeMap<Class, Vec<Outage>>,
+    /// For each of those outages, when one of its operations first failed or exceeded the latency limit. That is later than
+    /// the outage's start, which is a scheduled time. `None` if only the harness was late.
+    pub onsets: BTreeMap<Class, Vec<Option<Nanos>>>,
     /// The intervals that count as downtime: the outages without the healthy intervals inside them.
     pub downtime: BTreeMap<Class, Vec<Outage>>,
 }
@@ -102,14 +105,14 @@ pub(crate) fn analyze(sampler: &Sampler<'_>, groups: &[String]) -> SystemRecover
     };
     let shared: Vec<SharedMetrics> = episodes.iter().map(of_system).collect();
     let faults = history
-        .faults_of(&system.name)
+        .faults_affecting(system)
         .filter(|fault| fault.effective.is_some());
     let mut starts: Vec<_> = faults.map(start).collect();
     starts.sort_unstable();
     let positions: BTreeMap<&str, usize> = episodes.iter().map(|e| e.fault.as_str()).zip(0..).collect();
     // The episodes that make up the run, and each flap.
     let mut parts: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
-    for fault in history.faults_of(&system.name).filter(|fault| fault.bursts == 0) {
+    for fault in history.faults_affecting(system).filter(|fault| fault.bursts == 0) {
         for whole in fault.parent.as_deref().into_iter().chain([RUN]) {
             parts.entry(whole).or_default().extend(positions.get(fault.id.as_str()));
         }
@@ -173,7 +176,7 @@ fn rows_of_subset(
     let (whole, pieces) = own.map(|it| (it.whole, it.pieces)).unzip();
     let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
     let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
-    let faults = history.faults_of(&context.system.name);
+    let faults = history.faults_affecting(context.system);
     let mut effects: Vec<Nanos> = faults.filter_map(|it| it.effective).collect();
     effects.sort_unstable();
     let tolerated = baseline
@@ -208,7 +211,10 @@ fn rows_of_subset(
     };
     if group == ALL_CLIENTS {
         found.baselines.extend(baseline.map(|baseline| (class, baseline)));
-        found.outages.extend(whole.map(|whole| (class, whole)));
+        if let Some((outages, onsets)) = whole.and_then(with_onsets).map(|it| it.into_iter().unzip()) {
+            found.outages.insert(class, outages);
+            found.onsets.insert(class, onsets);
+        }
         found.downtime.extend(
             builder
                 .outages

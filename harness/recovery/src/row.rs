@@ -113,6 +113,26 @@ impl Row {
         self.bound_ms = self.bounds_ms.values().copied().fold(0.0, f64::max);
     }
 
+    /// Lowers the lower limits of the times that count slow operations to those in `lenient`, which is the same row with a
+    /// higher latency limit.
+    pub fn lower_limits_to(&mut self, lenient: &Self) {
+        for (own, lenient) in [
+            (&mut self.time_to_first_success_ms, lenient.time_to_first_success_ms),
+            (&mut self.time_to_recover_ms, lenient.time_to_recover_ms),
+            (
+                &mut self.time_to_recover_after_heal_ms,
+                lenient.time_to_recover_after_heal_ms,
+            ),
+            (&mut self.time_to_full_recovery_ms, lenient.time_to_full_recovery_ms),
+            (&mut self.downtime_ms, lenient.downtime_ms),
+        ] {
+            if let Some(low) = lenient.low().filter(|low| Some(*low) < own.low()) {
+                *own = own.including(low);
+            }
+        }
+        self.collect_bounds();
+    }
+
     /// Returns the metric that a budget names, such as `time_to_recover` or `drained`, or `None` if it is not a recovery metric.
     #[must_use]
     pub fn metric(&self, name: &str) -> Option<&Measurement> {

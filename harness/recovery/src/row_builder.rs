@@ -227,6 +227,7 @@ impl RowBuilder<'_> {
             raise_upper_limits(&mut row, &worst);
             row.time_to_impact_ms = self.impact_after_stall(episode, worst.time_to_impact_ms);
         }
+        row.time_to_first_success_ms = episode.up_to_recovery(row.time_to_first_success_ms, row.time_to_recover_ms);
         row.bounds = [
             ("lost_user_seconds", &row.lost_user_seconds),
             ("goodput", &row.goodput),
@@ -513,7 +514,12 @@ impl RowBuilder<'_> {
             .filter(|s| s.ok || self.is_in_outage(s))
             .map(|s| s.intended.plus(s.lag))
             .collect();
-        if traffic.count() == 0 || self.history.faults_of(&self.system.name).all(|f| f.effective.is_none()) {
+        if traffic.count() == 0
+            || self
+                .history
+                .faults_affecting(self.system)
+                .all(|f| f.effective.is_none())
+        {
             return Measurement::None;
         }
         sent.extend([origin, episode.healed.unwrap_or(episode.horizon).min(episode.horizon)]);
@@ -549,7 +555,7 @@ impl RowBuilder<'_> {
                 // Only the harness was late. That can hide a fault's first effect, but is not a relapse.
                 None => self
                     .history
-                    .faults_of(&self.system.name)
+                    .faults_affecting(self.system)
                     .filter_map(|f| f.effective)
                     .any(|at| {
                         (episode.effective..end.min(episode.horizon)).contains(&at)
@@ -578,7 +584,7 @@ impl RowBuilder<'_> {
 
     /// Returns whether a pause between two outages keeps them apart: it lasts for [`UPTIME_MIN`], or a fault ends it.
     fn is_uptime(&self, from: Nanos, to: Nanos) -> bool {
-        let mut effects = self.history.faults_of(&self.system.name).filter_map(|it| it.effective);
+        let mut effects = self.history.faults_affecting(self.system).filter_map(|it| it.effective);
         to.since(from) >= UPTIME_MIN || (from < to && effects.any(|at| (from..=to.plus(BLIP_MAX)).contains(&at)))
     }
 
@@ -698,7 +704,7 @@ impl RowBuilder<'_> {
     /// Extends `first_success`, a time since `origin`, until the series that starved beyond it are served too.
     fn with_starved(&self, episode: &Episode, origin: Nanos, first_success: Measurement) -> Measurement {
         let starved = self.series.during(episode);
-        let starved = starved.filter(|it| it.is_interruption && it.to > origin && is_affected(episode, it.first));
+        let starved = starved.filter(|it| it.is_interruption && it.to > origin && it.is_caused_by(episode));
         // Operations in flight when the next fault starts were scheduled before it.
         let starved = starved.filter(|it| {
             self.baseline

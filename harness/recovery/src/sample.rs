@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupSet, Nanos},
-    history::{Class, CommitStatus, Delivery, History, LogicalOp, Name, SystemView, Trigger},
+    history::{Class, Delivery, History, LogicalOp, Name, SystemView, Trigger},
 };
 
 use crate::harness_lag::{HarnessLag, lag};
@@ -217,13 +217,13 @@ impl<'a> Sampler<'a> {
         }
     }
 
-    /// An undelivered message fails at the end of the history if it was committed, and otherwise when its send ended.
+    /// An undelivered message fails at the end of the history if it was due, and otherwise when its send ended.
     fn of_delivery(&self, delivery: &Delivery<'a>) -> Sample<'a> {
         let item = &delivery.item;
-        let done = match (delivery.delivered, item.commit_status) {
-            (Some(shown), _) => shown,
-            (None, CommitStatus::Committed) => self.history.ended,
-            (None, CommitStatus::Indeterminate | CommitStatus::Failed) => item.finished,
+        let done = match delivery.delivered {
+            Some(shown) => shown,
+            None if delivery.is_due() => self.history.ended,
+            None => item.finished,
         };
         let record_lag = self.harness_lag.known_lag_at(done).min(done.since(item.intended));
         let driver_delay = self.harness_lag.driver_delay_at(item.sent).min(done.since(item.sent));

@@ -11,7 +11,7 @@ use firedrill_core::base::{LookupMap, Nanos, millis, sort_nearly_sorted};
 use crate::{
     baseline::Baseline,
     episode::Episode,
-    gaps::{IDLE_SPACINGS, is_watched},
+    gaps::{IDLE_SPACINGS, is_affected, is_watched},
     measurement::Measurement,
     outage::{BLIP_MAX, MISS_PROBABILITY, NEIGHBOURHOOD, Outage, UPTIME_MIN, following, until_served},
     sample::{Sample, count},
@@ -191,6 +191,17 @@ pub(crate) struct Starvation<'a> {
 }
 
 impl Starvation<'_> {
+    /// Returns whether the episode's fault can explain it. A fault on one shard's leader also stops that node's users from
+    /// writing to other shards. So the shard and the node decide only while another fault is active.
+    pub(crate) fn is_caused_by(&self, episode: &Episode) -> bool {
+        is_affected(episode, self.first)
+            || self
+                .first
+                .node
+                .is_some_and(|node| episode.targets.iter().any(|it| node == it))
+            || !episode.has_other_fault(self.from, self.to)
+    }
+
     /// Returns the time from `origin` to its end.
     pub(crate) fn end_since(&self, origin: Nanos) -> Measurement {
         Measurement::interval(millis(self.to.since(origin)), millis(self.sooner), millis(self.later))
@@ -285,7 +296,9 @@ impl<'a> Series<'a> {
         begun.take_while(|it| it.from < episode.horizon).filter(|it| {
             // Operations in flight when a later fault starts were scheduled before it.
             let onset = it.from.plus(it.before).plus(it.sooner.min(BLIP_MAX));
-            it.to > episode.watched_from && is_watched(episode, it.first) && !episode.caused_by_later(onset, it.to)
+            it.to > episode.watched_from
+                && (is_watched(episode, it.first) || it.is_caused_by(episode))
+                && !episode.caused_by_later(onset, it.to)
         })
     }
 

@@ -56,6 +56,7 @@ pub(crate) fn episode(effective_ms: u64, healed_ms: Option<u64>, horizon_ms: u64
         heals: true,
         horizon: at(horizon_ms),
         shards: Vec::new(),
+        targets: Vec::new(),
         others: Vec::new(),
     }
 }

@@ -10,7 +10,9 @@ use firedrill_check as check;
 use firedrill_check::{Checks, DataLoss, Finding, Verdict, Violated};
 use firedrill_core::{
     base::{Exit, Nanos},
-    history::{Event, FILE_NAME, HarnessKind, Header, History, HistoryBuilder, HistoryError, Reader, SystemView},
+    history::{
+        Event, FILE_NAME, FaultOutcome, HarnessKind, Header, History, HistoryBuilder, HistoryError, Reader, SystemView,
+    },
 };
 use firedrill_recovery as recovery;
 use firedrill_recovery::{Row, SystemRecovery};
@@ -273,6 +275,9 @@ fn decide(mut history: History, checks: Checks, torn: Option<&str>) -> RunAnalys
     excuse_lag(&history, &load, &mut budgets);
     // A moment of overload is named as the cause only if it may have broken a budget.
     let overload = overload.filter(|it| it.excuse(&mut history, &mut budgets) || it.is_sustained());
+    if let Some(overload) = &overload {
+        overload.widen(&mut history, &mut recovery);
+    }
     for budget in budgets.iter_mut().filter(|_| driver_failed) {
         (budget.verdict, budget.actual) = (BudgetVerdict::Unknown, recovery::Measurement::None);
         DRIVER_FAILED.clone_into(&mut budget.why);
@@ -350,6 +355,11 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
     let problems = missing.chain(setup_problems(&analysis.history, torn));
     failures.extend(problems.map(|reason| (Exit::Inconclusive, reason)));
     let independent_of_host = failures.len();
+    let has_skipped_fault = analysis
+        .history
+        .faults
+        .iter()
+        .any(|it| it.outcome == FaultOutcome::Skipped);
     let contradicted = analysis.contradicted_recoveries().into_iter();
     failures.extend(contradicted.map(|reason| (Exit::Inconclusive, reason)));
     let mut lag = excessive_lag(&analysis.history, &analysis.load);
@@ -426,12 +436,12 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
             ));
         }
         let is_decided = failures.iter().any(|it| matches!(it.0, Exit::Budget | Exit::Violation));
-        let remedy = if is_decided {
-            ""
-        } else {
-            "; repeat the run on a quieter host"
-        };
-        listed.insert(0, format!("{cause}{remedy}"));
+        // A quieter host cannot help if the run would be inconclusive there too.
+        match (has_skipped_fault || independent_of_host > causes, is_decided) {
+            (true, _) => listed.push(cause),
+            (false, true) => listed.insert(0, cause),
+            (false, false) => listed.insert(0, format!("{cause}; repeat the run on a quieter host")),
+        }
         failures.extend(listed.into_iter().map(|reason| (Exit::Inconclusive, reason)));
     }
     analysis.blames_host = (is_overloaded && overload.is_none()) || (has_lagged && lag.is_none());

@@ -12,7 +12,7 @@ use firedrill_core::{
         expr::{EVERY_FAULT, Expr, Op, Scope, Unit},
         millis,
     },
-    history::{Class, FaultWindow, History, OVERLOADED_ERROR, SystemView},
+    history::{Class, FaultWindow, History, OVERLOADED_ERROR, Phase, SessionChange, SystemView},
 };
 use firedrill_recovery::{ALL_CLIENTS, Measurement, Quantiles, RUN, Sample, Sampler, SystemRecovery};
 use serde::Serialize;
@@ -183,7 +183,8 @@ fn evaluate(history: &History, expr: &Expr, measurement: Measurement) -> (Budget
 /// Returns whether the load ended too early to show that a recovery budget was exceeded.
 fn outlasts_run(history: &History, expr: &Expr) -> bool {
     let selected = |fault: &&FaultWindow| {
-        expr.system().is_none_or(|wanted| wanted == fault.system)
+        let system = expr.system().and_then(|name| history.systems.get(name));
+        system.is_none_or(|it| it.name == fault.system || it.affected_by.contains(&fault.system))
             && (matches!(expr.fault(), RUN | EVERY_FAULT) || expr.fault() == fault.id)
     };
     let faults = history.faults.iter().filter(selected);
@@ -233,6 +234,7 @@ fn why_missing(history: &History, expr: &Expr) -> &'static str {
             "no fault was healed under load; set `heal_after`"
         }
         "drained" | "time_to_full_recovery" => "no deliveries were observed",
+        "disconnects" => "the load has no sessions; use a `send` load",
         "sessions_back" => "no session was open before the fault",
         "replica_catch_up" => "no node reported its replicas",
         "all_clear" => "no status page reported an incident",
@@ -335,6 +337,7 @@ fn service_metrics(history: &History, system: &SystemView, sampler: &Sampler<'_>
     };
     let measure = |window: Range<Nanos>| match expr.metric.name {
         "lost" => lost(history, system, class),
+        "disconnects" => disconnects(history, system, &group, &window),
         "refused_p99" => refused_p99(history, system, class, &group, &window),
         _ => service_metric(sampler.samples(class, &group, window), expr),
     };
@@ -356,6 +359,29 @@ fn lost(history: &History, system: &SystemView, class: Class) -> Measurement {
             above: loss.unverified as f64,
         },
     }
+}
+
+/// Returns how often a session of `group` lost its connection during `window`, other than by a client fault.
+#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+fn disconnects(history: &History, system: &SystemView, group: &str, window: &Range<Nanos>) -> Measurement {
+    if system.sessions.is_empty() {
+        return Measurement::None;
+    }
+    let steady = history.phases.start(Phase::Steady).unwrap_or_default();
+    // Sessions may notice a fault before it is confirmed.
+    let faults = history.faults.iter().filter(|it| it.effective == Some(window.start));
+    let from = faults
+        .filter_map(|it| it.requested)
+        .fold(window.start, Nanos::min)
+        .max(steady);
+    let is_member =
+        |session| group == ALL_CLIENTS || system.session_groups.get(session).is_some_and(|it| it.contains(group));
+    let own = system
+        .sessions
+        .iter()
+        .filter(|it| (from..window.end).contains(&it.at) && is_member(&it.session));
+    let lost = own.filter(|it| matches!(it.change, SessionChange::Lost { .. }) && !it.change.is_requested());
+    Measurement::count(lost.count() as f64)
 }
 
 fn service_metric<'a>(samples: impl Iterator<Item = Sample<'a>>, expr: &Expr) -> Measurement {

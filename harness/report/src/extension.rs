@@ -1,4 +1,4 @@
-//! Lets an extension add its own metrics to the reports, and describe how its systems depend on each other.
+//! Lets an extension add its own metrics to the reports.
 
 use std::sync::LazyLock;
 
@@ -16,12 +16,6 @@ pub trait ReportExtension: Sync {
     /// Returns the metrics to report for this run, if any.
     fn sections(&self, _history: &History) -> Vec<Section> {
         Vec::new()
-    }
-
-    /// Returns whether a fault in system `from` can cause an outage of another system `to`. An outage that no fault
-    /// explains makes the run inconclusive.
-    fn can_affect(&self, _history: &History, _from: &str, _to: &str) -> bool {
-        false
     }
 }
 

@@ -1,10 +1,10 @@
 //! The three results that lead the summary and the reports: time to recover, downtime and data loss.
 
-use firedrill_check::{Checker as _, LostAcked};
+use firedrill_check::{Checker as _, LostAcked, lost_writes};
 use firedrill_check::{DataLoss, Verdict};
 use firedrill_core::{
     base::Exit,
-    history::{Class, FinalValue, History},
+    history::{Class, FinalValue, History, PathsChecked},
 };
 use firedrill_recovery::{ALL_CLIENTS, Measurement, RUN, Row};
 use serde::Serialize;
@@ -107,6 +107,9 @@ pub(crate) fn full_recovery(analysis: &RunAnalysis) -> Vec<String> {
     let summaries = || analysis.rows().filter(|row| row.is_summary());
     let sentence = |row: &Row| {
         let any_down = summaries().any(|it| it.system == row.system && it.time_to_recover_ms == Measurement::Never);
+        let system = analysis.history.systems.get(&row.system);
+        let mut paths = system.into_iter().flat_map(|it| it.events::<PathsChecked>());
+        let any_down = any_down || paths.any(|it| !it.broken.is_empty() || it.undecided > 0);
         let clients = match row.time_to_full_recovery_ms {
             Measurement::None | Measurement::Unresolved => return None,
             time @ Measurement::Value { .. } if !any_down => format!(
@@ -295,11 +298,12 @@ fn writes_lost(analysis: &RunAnalysis) -> Answer {
         acknowledged,
         lost,
         unverified,
+        delivery_only,
     } = match data_loss(analysis) {
         Ok(loss) => loss,
         Err(reason) => return Answer::missing(label, "not checked", format!("data loss was not checked: {reason}")),
     };
-    let scope = match (lost, unverified, loss_verdict(analysis)) {
+    let mut scope = match (lost, unverified, loss_verdict(analysis)) {
         // With acknowledged writes, the check is not exercised only if the guarantee allows loss.
         (0, 0, Some(Verdict::Pass | Verdict::NotExercised)) | (1.., 0, _) => "exact".to_owned(),
         (1.., _, _) => format!("up to {unverified} more could not be verified"),
@@ -319,6 +323,16 @@ fn writes_lost(analysis: &RunAnalysis) -> Answer {
             return Answer::missing(label, "unknown", reason);
         }
     };
+    let systems = analysis.history.systems.values();
+    if delivery_only == acknowledged {
+        scope.push_str("; delivery only");
+    } else if delivery_only > 0 {
+        scope = format!("{scope}; delivery only for {delivery_only}");
+    } else if lost > 0 && systems.clone().any(|it| it.has_consumer()) {
+        let unstored = systems.flat_map(lost_writes).count() as u64;
+        let undelivered = lost.saturating_sub(unstored);
+        scope = format!("{scope}; {unstored} not stored, {undelivered} stored but not delivered");
+    }
     let text = format!("{lost} of {acknowledged}");
     Answer::of(label, vec![AnswerValue { text, scope }], lost > 0)
 }

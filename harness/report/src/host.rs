@@ -178,7 +178,7 @@ impl Overload {
         let mut floor = 0.0_f64;
         let systems = history.systems.values();
         for system in systems.filter(|it| expr.system().is_none_or(|name| name == it.name)) {
-            let faults = history.faults_of(&system.name);
+            let faults = history.faults_affecting(system);
             let faults = faults.filter(|it| [RUN, EVERY_FAULT, &it.id].contains(&expr.fault()));
             let windows = faults.filter_map(|it| Some(it.effective?..it.heal_requested?));
             let sampler = Sampler::new(history, system);
@@ -235,16 +235,38 @@ impl Overload {
         any
     }
 
-    /// Evaluates the budgets with baselines that allow for the host's delay of a single operation.
-    fn relaxed_budgets(&self, history: &mut History) -> Vec<BudgetResult> {
+    /// Calls `analyze` with a history whose baselines allow for the host's delay of a single operation.
+    fn relaxed<T>(
+        &self,
+        history: &mut History,
+        analyze: impl FnOnce(&History, BTreeMap<String, SystemRecovery>) -> T,
+    ) -> T {
         history.latency_margin = Duration::try_from_secs_f64(self.delay_ms(0.0) / 1e3).unwrap_or_default();
         let systems = history.systems.iter();
-        let recovery: BTreeMap<String, SystemRecovery> = systems
+        let recovery = systems
             .map(|(name, it)| (name.clone(), analyze_recovery(history, it)))
             .collect();
-        let budgets = evaluate_budgets(history, &recovery, &crate::operations::operations(history));
+        let result = analyze(history, recovery);
         history.latency_margin = Duration::ZERO;
-        budgets
+        result
+    }
+
+    fn relaxed_budgets(&self, history: &mut History) -> Vec<BudgetResult> {
+        self.relaxed(history, |history, recovery| {
+            evaluate_budgets(history, &recovery, &crate::operations::operations(history))
+        })
+    }
+
+    /// Widens the intervals of the recovery times by the outages that may only be the host's slowness.
+    pub(crate) fn widen(&self, history: &mut History, recovery: &mut BTreeMap<String, SystemRecovery>) {
+        let relaxed = self.relaxed(history, |_, recovery| recovery);
+        // Both analyses have the same rows in the same order.
+        for (own, relaxed) in recovery.values_mut().zip(relaxed.values()) {
+            own.rows
+                .iter_mut()
+                .zip(&relaxed.rows)
+                .for_each(|(own, relaxed)| own.lower_limits_to(relaxed));
+        }
     }
 }
 

@@ -459,6 +459,73 @@ fn only_outages_soon_after_a_fault_are_attributed_to_it() {
 }
 
 #[test]
+fn fault_explains_outages_until_its_target_serves_again() {
+    let script = Script {
+        outages: vec![
+            OutageSpec::ms(5000, 6200, Effect::Refuse),
+            OutageSpec::ms(22_200, 23_400, Effect::Refuse),
+        ],
+        load_end: Nanos::from_millis(30_000),
+        ..script()
+    };
+    for (back_ms, expected) in [(21_000, Exit::Pass), (7000, Exit::Inconclusive)] {
+        let analysis = edited(&script, |events| {
+            events.retain(|it| !matches!(it, Event::Fault(fault) if fault.id.starts_with("2-")));
+            for event in events {
+                if let Event::Observed(it) = event
+                    && it.node == "n2"
+                    && (Nanos::from_millis(5000)..Nanos::from_millis(back_ms)).contains(&it.at)
+                {
+                    it.status = None;
+                }
+            }
+        });
+        assert_eq!(analysis.exit(), expected, "{:?}", analysis.reasons);
+    }
+}
+
+#[test]
+fn fault_explains_the_requests_that_were_in_flight() {
+    // The requests of the 600 ms before the fault hang, and fail at the fault. Only the limit of 1 s tolerates the wait.
+    for (limit, is_explained) in [("1s", true), ("100ms", false)] {
+        let require = json!([
+            "send.success >= 99.9%",
+            format!("send.p99 < {limit}"),
+            format!("deliver.p99 < {limit}")
+        ]);
+        let script = with_plan(Script { retries: 0, ..script() }, "/steady_state/require", require);
+        let analysis = edited(&script, |events| {
+            let in_flight = Nanos::from_millis(4400)..Nanos::from_millis(5000);
+            for op in each(events, op_mut).filter(|it| in_flight.contains(&it.intended)) {
+                (op.outcome, op.done) = (Outcome::Unknown, Nanos::from_millis(5001));
+            }
+        });
+        let is_unexplained = analysis.reasons.iter().any(|it| it.contains("no fault explains it"));
+        assert_eq!(!is_unexplained, is_explained, "{limit}: {:?}", analysis.reasons);
+    }
+}
+
+#[test]
+fn outage_is_timed_from_the_fault_of_another_system() {
+    let mut script = with_plan(
+        script(),
+        "/expect/recovery",
+        json!(["send[system:main].time_to_recover < 1500ms"]),
+    );
+    script
+        .plan
+        .systems
+        .push(firedrill_core::plan::RecordedSystem::new("database", "store"));
+    script.plan.expect.bystander_loss_percent = 100;
+    let analysis = edited(&script, |events| {
+        each(events, fault_mut).for_each(|fault| fault.system = "database".to_owned());
+    });
+    assert_eq!(analysis.exit(), Exit::Pass, "{:?}", analysis.reasons);
+    let time = analysis.budgets[0].actual;
+    assert!(time.low() <= Some(1200.0) && Some(1200.0) <= time.high(), "{time:?}");
+}
+
+#[test]
 fn unexplained_outage_makes_bystander_check_inconclusive() {
     // Two outages. Half of the users are on an untargeted shard, and lose every second send once the second outage
     // starts.

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 use firedrill_core::{
     base::{Nanos, millis},
     history::{
-        Class, ErrorCode, FaultOutcome, HarnessKind, History, NodeUnreachable, Outcome, Phase, ProcessChange,
-        Unreachable,
+        Class, ErrorCode, FaultOutcome, FaultWindow, HarnessKind, History, NodeUnreachable, Observed, Outcome, Phase,
+        ProcessChange, SystemView, Unreachable,
     },
 };
 use firedrill_recovery::{Measurement, SystemRecovery};
@@ -21,6 +21,8 @@ use crate::{
 const UNEXPLAINED_MIN: Duration = Duration::from_millis(250);
 /// Outages are attributed to a fault for this many `stable_for` periods after the fault, or after an outage that it explains.
 const AFTERMATH_HOLDS: u32 = 5;
+/// The targets of this many of the latest faults may still be recovering.
+const RECOVERING_MAX: usize = 4;
 
 /// Describes each way in which the run differs from its plan, whatever the speed of the host.
 pub(crate) fn setup_problems(history: &History, torn: Option<&str>) -> Vec<String> {
@@ -288,40 +290,54 @@ fn check_external_resume(history: &History, system: &str, problems: &mut Vec<Str
     }
 }
 
-/// Returns whether a fault in system `from` can affect system `to`.
-fn can_affect(history: &History, from: &str, to: &str) -> bool {
-    from == to
-        || crate::extension::all()
-            .iter()
-            .any(|it| it.can_affect(history, from, to))
+/// Returns when the last node came back that was not serving, or not in sync, at the time `healed`. A node that never
+/// comes back does not count.
+fn nodes_back_at(system: &SystemView, healed: Nanos) -> Nanos {
+    let checks = system.health_checks.iter().filter(|it| it.sent >= healed);
+    let checks = checks.map(|it| (true, &it.node, it.done, it.error.is_none()));
+    let reports = system.observed[system.observed.partition_point(|it| it.at < healed)..].iter();
+    let is_in_sync = |it: &Observed| it.status.is_some() && it.groups().iter().all(|it| it.in_sync != Some(false));
+    let reports = reports.map(|it| (false, &it.node, it.at, is_in_sync(it)));
+    // For each node and kind of evidence: whether it has been down since the heal.
+    let (mut is_down, mut back) = (BTreeMap::new(), healed);
+    for (is_check, node, at, is_up) in checks.chain(reports) {
+        let was_down = is_down.entry((is_check, node)).or_insert(!is_up);
+        if is_up && std::mem::take(was_down) {
+            back = back.max(at);
+        }
+    }
+    back
 }
 
 /// Reports outages that began before any fault took effect, or long after the last one ended. Outages shortly after a
-/// heal are expected, because of reconnect and retry storms.
+/// heal are expected, because of reconnect and retry storms, and so are those before its target serves again.
 fn check_unexplained_outages(history: &History, system: &str, recovered: &SystemRecovery, problems: &mut Vec<String>) {
     let after = history.stable_for() * AFTERMATH_HOLDS;
-    let mut faults: Vec<(Nanos, Nanos)> = history
-        .faults
-        .iter()
-        .filter(|fault| can_affect(history, &fault.system, system))
-        .filter(|f| f.bursts == 0 && f.outcome == FaultOutcome::Installed)
-        .filter_map(|f| {
-            Some((
-                f.effective?,
-                f.ended().map_or(Nanos(u64::MAX), |ended| ended.plus(after)),
-            ))
-        })
-        .collect();
-    faults.sort_unstable();
+    let Some(view) = history.systems.get(system) else {
+        return;
+    };
+    let faults = history.faults_affecting(view);
+    let faults = faults.filter(|it| it.bursts == 0 && it.outcome == FaultOutcome::Installed);
+    let mut faults = Vec::from_iter(faults.filter_map(|it| Some((it.effective?, it))));
+    faults.sort_by_key(|(effective, _)| *effective);
     for (class, outages) in &recovered.outages {
         let mut aftermath = Nanos(0);
-        for outage in outages {
+        for (index, outage) in outages.iter().enumerate() {
             let latest = outage.from.plus(Duration::from_nanos(outage.from_bound));
+            let onset = recovered.onsets.get(class).and_then(|it| *it.get(index)?);
             let end = outage.end(history.load_end());
+            // An operation that was still within its latency limit when a fault began belongs to that fault.
+            let begun = faults.iter().filter(|(effective, fault)| {
+                *effective <= latest || onset.is_some_and(|at| fault.requested.unwrap_or(*effective) <= at)
+            });
+            let is_recent = |ended: Nanos| outage.from <= ended.plus(after);
+            let is_recovering = |fault: &FaultWindow| {
+                let target = history.systems.get(&fault.system).zip(fault.ended());
+                target.is_some_and(|(target, ended)| is_recent(nodes_back_at(target, ended)))
+            };
             let explained = outage.from <= aftermath
-                || faults
-                    .iter()
-                    .any(|(effective, explained_until)| *effective <= latest && outage.from <= *explained_until);
+                || begun.clone().any(|(_, fault)| fault.ended().is_none_or(is_recent))
+                || begun.rev().take(RECOVERING_MAX).any(|(_, fault)| is_recovering(fault));
             if explained {
                 aftermath = aftermath.max(end.plus(after));
                 continue;
@@ -355,7 +371,8 @@ fn check_recovered(history: &History, system: &str, recovered: &SystemRecovery, 
             own => own == class,
         })
     };
-    let has_faults = history.faults_of(system).next().is_some();
+    let view = history.systems.get(system);
+    let has_faults = view.is_some_and(|it| history.faults_affecting(it).next().is_some());
     for row in recovered.rows.iter().filter(|r| r.is_summary()) {
         if has_faults && planned(row.class) && row.time_to_recover_ms == Measurement::Unresolved {
             problems.push(format!(

@@ -26,6 +26,7 @@ mod noop;
 mod overdue;
 mod pause;
 pub mod payload;
+mod read_back;
 mod retry;
 mod schedule;
 mod spec;

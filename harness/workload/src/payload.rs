@@ -23,8 +23,9 @@ pub(crate) fn encode_from(author: u64, item: u64, length: usize) -> Bytes {
     encode_with(item, &author.to_le_bytes(), length)
 }
 
-/// Returns the author in a body from [`encode_from`].
-pub(crate) fn author(body: &[u8]) -> Option<u64> {
+/// Returns the sender's account in the body of a `send` load's message.
+#[must_use]
+pub fn author(body: &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*body.get(MAGIC.len() + 8..)?.first_chunk()?))
 }
 

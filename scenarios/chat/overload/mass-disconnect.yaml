@@ -21,8 +21,8 @@ settle: { stable_for: 2s, timeout: 15s }
 drain_timeout: 10s
 expect:
   recovery:
-    # Disconnected devices receive nothing, and the others are unaffected.
-    - deliver.downtime > 2s
+    # The devices that stay connected are unaffected. What waits for a disconnected device is no downtime.
+    - deliver.downtime < 1s
     - send.downtime < 1s
     - send.sessions_back < 2s
     - deliver.drained < 2s

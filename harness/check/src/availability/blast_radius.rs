@@ -1,18 +1,22 @@
 //! Checks the blast radius of faults: clients that no fault targeted must not lose more operations than allowed
 //! (Principles of Chaos Engineering, 2019).
 //!
-//! The affected set follows from each fault's declared scope. A node that dies or freezes affects the shards that it leads and
-//! those that lose their majority. A client link affects the clients at its end. Any other fault affects the whole
-//! system. For the remaining clients, only losses above the rate before the first fault count.
+//! The affected set follows from each fault's declared scope. A node that dies or freezes affects the operations that are
+//! sent to it, the sessions that use it, the shards that it leads and those that lose their majority. A client link affects
+//! the clients at its end, and a client fault the sessions that it selects. Any other fault affects the whole system. For the
+//! remaining clients, only losses above the rate before the first fault count.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
 use firedrill_core::{
     base::Nanos,
-    history::{FaultOutcome, FaultScope, FaultWindow, History, LogicalOp, Observed, Outcome, Phase, SystemView},
+    history::{
+        Class, FaultOutcome, FaultScope, FaultWindow, History, Item, LogicalOp, Observed, Outcome, Phase, SystemView,
+    },
 };
 
 use crate::{CheckAccumulator, Checker, Policy, describe};
@@ -33,6 +37,44 @@ struct Affected {
     shards: BTreeSet<String>,
     /// Client groups, such as `zone:europe`.
     clients: BTreeSet<String>,
+    nodes: BTreeSet<String>,
+    /// The sessions that used one of the `nodes` during its fault, and those that a client fault selected.
+    sessions: BTreeSet<u64>,
+    has_client_fault: bool,
+}
+
+impl Affected {
+    /// Returns the client group of a session, or `None` if a fault targeted the session or the shard.
+    fn bystander<'a>(&self, system: &'a SystemView, session: u64, shard: &str) -> Option<&'a str> {
+        let mut groups = system.session_groups.get(&session).into_iter().flatten();
+        let is_targeted = (shard.is_empty() && !self.shards.is_empty())
+            || self.shards.contains(shard)
+            || self.sessions.contains(&session)
+            || groups.clone().any(|it| self.clients.contains(it));
+        (!is_targeted).then(|| groups.next().map_or("", String::as_str))
+    }
+
+    /// Returns whether a fault targeted every recipient of a message. A system may refuse to queue more for them.
+    fn has_all_recipients(&self, system: &SystemView, item: &Item<'_>) -> bool {
+        let mut devices = item.recipients.iter().flat_map(|user| system.devices_of(*user));
+        !item.recipients.is_empty() && devices.all(|it| self.sessions.contains(&it.session))
+    }
+}
+
+/// The operations or deliveries of one shard and client group.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Traffic<'a> {
+    is_delivery: bool,
+    shard: &'a str,
+    clients: &'a str,
+}
+
+/// An operation or a delivery that no fault targeted.
+struct Bystander<'a> {
+    traffic: Traffic<'a>,
+    operation: u64,
+    intended: Nanos,
+    is_lost: bool,
 }
 
 /// Operation counts for one shard and client group.
@@ -76,34 +118,35 @@ impl Checker for BlastRadius {
                 return;
             }
         };
-        tally.if_not_exercised("every shard with enough operations was affected by a fault");
-        let mut bystanders: BTreeMap<(&str, &str), LossCounts> = BTreeMap::new();
-        for operation in system.operations_in(steady..history.load_end()).filter(is_by_user) {
-            let groups = system.session_groups.get(&operation.session);
-            let mut groups = groups.into_iter().flatten();
-            let unknown = operation.shard.is_empty() && !affected.shards.is_empty();
-            if unknown
-                || affected.shards.contains(operation.shard.as_str())
-                || groups.clone().any(|it| affected.clients.contains(it))
-            {
-                continue;
-            }
-            let clients = groups.next().map_or("", String::as_str);
-            let counts = bystanders.entry((operation.shard, clients)).or_default();
-            let lost = operation.outcome != Outcome::Ok;
-            let count = if operation.intended < first_fault {
+        tally.if_not_exercised("every shard or session with enough operations was affected by a fault");
+        let mut bystanders: BTreeMap<Traffic<'_>, LossCounts> = BTreeMap::new();
+        let load = steady..history.load_end();
+        let deliveries = affected
+            .has_client_fault
+            .then(|| deliveries(history, system, &affected, load.clone()));
+        for it in operations(system, &affected, load).chain(deliveries.into_iter().flatten()) {
+            let counts = bystanders.entry(it.traffic).or_default();
+            let count = if it.intended < first_fault {
                 &mut counts.before
             } else {
                 &mut counts.since
             };
             count.0 += 1;
-            count.1 += u64::from(lost);
-            if lost && operation.intended >= first_fault {
-                counts.first.get_or_insert((operation.intended, operation.id));
+            count.1 += u64::from(it.is_lost);
+            if it.is_lost && it.intended >= first_fault {
+                counts.first.get_or_insert((it.intended, it.operation));
             }
         }
         let tolerance = u64::from(history.plan().expect.bystander_loss_percent);
-        for ((shard, clients), counts) in bystanders {
+        for (
+            Traffic {
+                is_delivery,
+                shard,
+                clients,
+            },
+            counts,
+        ) in bystanders
+        {
             if counts.since.0 < OPERATIONS_MIN {
                 continue;
             }
@@ -119,8 +162,12 @@ impl Checker for BlastRadius {
                 } else {
                     format!(" by clients of {clients}")
                 };
+                let (what, fate) = match is_delivery {
+                    true => ("deliveries", "lost or later than the load's timeout"),
+                    false => ("operations", "lost"),
+                };
                 format!(
-                    "{lost} of {all} operations on {shard}{by} were lost since {}, although no fault targeted \
+                    "{lost} of {all} {what} on {shard}{by} were {fate} since {}, although no fault targeted \
                      them; the first was operation {first} at {} (`expect.bystander_loss_percent` is \
                      {tolerance})",
                     describe::timestamp(first_fault),
@@ -129,6 +176,62 @@ impl Checker for BlastRadius {
             });
         }
     }
+}
+
+/// Returns the users' operations that no fault targeted.
+fn operations<'a>(
+    system: &'a SystemView,
+    affected: &'a Affected,
+    load: Range<Nanos>,
+) -> impl Iterator<Item = Bystander<'a>> {
+    system.operations_in(load).filter(is_by_user).filter_map(move |it| {
+        let clients = affected.bystander(system, it.session, it.shard)?;
+        let is_lost = it.outcome != Outcome::Ok;
+        let is_to_targets = || {
+            system
+                .item(it.id)
+                .is_some_and(|item| affected.has_all_recipients(system, &item))
+        };
+        let is_targeted = it.node.is_some_and(|node| affected.nodes.contains(node.as_str()))
+            || (is_lost && affected.has_client_fault && is_to_targets());
+        (!is_targeted).then_some(Bystander {
+            traffic: Traffic {
+                is_delivery: false,
+                shard: it.shard,
+                clients,
+            },
+            operation: it.id,
+            intended: it.intended,
+            is_lost,
+        })
+    })
+}
+
+/// Returns the deliveries between sessions that no fault targeted. A slow consumer can hold them up while every send is
+/// acknowledged, so a delivery counts as lost once it is later than the load's timeout.
+fn deliveries<'a>(
+    history: &History,
+    system: &'a SystemView,
+    affected: &'a Affected,
+    load: Range<Nanos>,
+) -> impl Iterator<Item = Bystander<'a>> + use<'a> {
+    let loads = history.plan().loads.iter().filter(|it| it.system == system.name);
+    let timeout = Duration::from_millis(loads.map(|it| it.timeout_ms).max().unwrap_or_default());
+    system.deliveries_in(load).filter_map(move |it| {
+        let (item, acked) = (it.item, it.item.acked?);
+        affected.bystander(system, item.session, item.shard)?;
+        let clients = affected.bystander(system, it.session, item.shard)?;
+        Some(Bystander {
+            traffic: Traffic {
+                is_delivery: true,
+                shard: item.shard,
+                clients,
+            },
+            operation: item.operation,
+            intended: item.intended,
+            is_lost: it.delivered.is_none_or(|at| at.since(acked) > timeout),
+        })
+    })
 }
 
 impl LossCounts {
@@ -149,20 +252,58 @@ fn is_by_user(it: &LogicalOp<'_>) -> bool {
 
 /// Returns the shards and clients affected by the faults, or `Err` with a fault that affected all clients.
 fn affected<'a>(history: &'a History, system: &'a SystemView) -> Result<Affected, &'a FaultWindow> {
-    let mut affected = Affected::default();
+    let (mut affected, mut node_faults) = (Affected::default(), Vec::new());
     let faults = history.faults_of(&system.name);
     for fault in faults.filter(|fault| fault.outcome != FaultOutcome::Skipped) {
         match &fault.effects.scope {
             FaultScope::Nodes if fault.targets.iter().all(|it| holds_replicas(system, it)) => {
                 affected.shards.extend(led_shards(system, fault));
                 affected.shards.extend(without_majority(history, system, fault));
+                affected.nodes.extend(fault.targets.iter().cloned());
+                node_faults.push(fault);
             }
+            FaultScope::Sessions => affected.has_client_fault = true,
             FaultScope::Clients(groups) => affected.clients.extend(groups.iter().cloned()),
             FaultScope::Nodes | FaultScope::System => return Err(fault),
         }
         affected.shards.extend(fault.shards.iter().cloned());
     }
+    // Sessions also log in again after the load, which is no fault.
+    let selected = system
+        .sessions
+        .iter()
+        .filter(|it| it.at < history.load_end() && it.change.is_requested());
+    affected.sessions.extend(selected.map(|it| it.session));
+    affected.sessions.extend(sessions_on_targets(system, &node_faults));
     Ok(affected)
+}
+
+/// Returns the sessions that were connected to a target of one of the `faults` during that fault, or tried to be.
+fn sessions_on_targets(system: &SystemView, faults: &[&FaultWindow]) -> BTreeSet<u64> {
+    let has_logins = system
+        .attempt_counts()
+        .any(|(it, _)| it.class == Class::LogIn && it.node.is_some());
+    let logins = system
+        .attempts()
+        .take_while(|_| has_logins)
+        .filter(|it| it.class == Class::LogIn);
+    let mut logins = Vec::from_iter(logins.filter_map(|it| Some((it.session, it.sent, it.labels.node.as_deref()?))));
+    logins.sort_unstable();
+    let mut found = BTreeSet::new();
+    for (index, &(session, from, node)) in logins.iter().enumerate() {
+        // A session stays with a node until its next login.
+        let until = logins
+            .get(index + 1)
+            .filter(|next| next.0 == session)
+            .map(|next| next.1);
+        let overlaps = |fault: &&FaultWindow| {
+            fault.targets.iter().any(|it| it == node)
+                && fault.ended().is_none_or(|ended| from <= ended)
+                && until.is_none_or(|until| Some(until) >= fault.requested)
+        };
+        found.extend(faults.iter().any(overlaps).then_some(session));
+    }
+    found
 }
 
 /// Returns whether a node ever reported holding a replica. Other processes, such as gateways, route to all shards.

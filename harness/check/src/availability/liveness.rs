@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class, Delivery, DeviceEvent, HarnessKind, History, Input, Name, Outcome, Phase, SessionChange, SystemDrained,
-        SystemView,
+        Class, Delivery, DeviceEvent, HarnessKind, History, Input, Name, Outcome, PathKind, Phase, SessionChange,
+        SystemDrained, SystemView,
     },
 };
 
+use super::paths;
 use crate::{CheckAccumulator, Checker, Monitor, Policy, delivery::PerDevice, describe};
 
 /// A shard is stuck only if at least this many operations had no success.
@@ -24,7 +25,7 @@ impl Checker for Liveness {
     }
 
     fn description(&self) -> &'static str {
-        "after the last heal, every shard makes progress before the deadline"
+        "after the last heal, every shard makes progress before the deadline, and every session gets messages"
     }
 
     fn policy(&self) -> Policy {
@@ -69,6 +70,9 @@ impl Checker for Liveness {
         let Some(healed) = last_heal(history, system, disturbed) else {
             return;
         };
+        if healed < load_end {
+            paths::check(history, system, PathKind::ToSession, tally);
+        }
         let mut shards: BTreeMap<(Class, &Name), (u64, bool)> = BTreeMap::new();
         for operation in system.operations_in(healed..load_end) {
             let shard = shards.entry((operation.class, operation.shard)).or_default();
@@ -95,7 +99,7 @@ impl Checker for Liveness {
 /// Returns when the last effective fault ended, `disturbed` if there was none, or `None` if one never ended.
 fn last_heal(history: &History, system: &SystemView, disturbed: Nanos) -> Option<Nanos> {
     let ends: Option<Vec<Nanos>> = history
-        .faults_of(&system.name)
+        .faults_affecting(system)
         .filter(|f| f.effective.is_some())
         .map(firedrill_core::history::FaultWindow::ended)
         .collect();

@@ -3,3 +3,4 @@
 pub(crate) mod blast_radius;
 pub(crate) mod liveness;
 pub(crate) mod node_recovery;
+mod paths;

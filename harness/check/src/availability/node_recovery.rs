@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::history::{
-    ErrorCode, HarnessKind, History, NodeResult, NodeState, Phase, SystemView, node_results,
+    ErrorCode, HarnessKind, History, NodeResult, NodeState, PathKind, Phase, SystemView, node_results,
 };
 
+use super::paths;
 use crate::{CheckAccumulator, Checker, Policy, describe};
 
 pub(crate) struct NodeRecovery;
@@ -33,14 +34,18 @@ impl Checker for NodeRecovery {
         tally.if_not_exercised("no load was sent to the nodes of an external system after the last heal");
         check_replicas(history, system, tally);
         let results = node_results(history, system);
+        if results.iter().any(|it| it.state != NodeState::NotChecked) {
+            paths::check(history, system, PathKind::BetweenNodes, tally);
+        }
         let none_serving = results.iter().all(|it| it.state != NodeState::Serving);
         let mut planned = history.plan().systems.iter();
         let ready_over_http = planned.any(|it| it.name == system.name && it.ready_over_http);
         let membership = history.membership_at(&system.name, history.ended);
         let joined = |node: &str| membership.get(node) == Some(&true);
         for node in membership.keys().copied().filter(|node| joined(node)) {
-            let judged =
-                |it: &NodeResult<'_>| it.node == node && matches!(it.state, NodeState::Serving | NodeState::Broken);
+            let judged = |it: &NodeResult<'_>| {
+                it.node == node && matches!(it.state, NodeState::Serving | NodeState::Degraded | NodeState::Broken)
+            };
             if results.iter().any(judged)
                 || history
                     .plan()
@@ -100,6 +105,7 @@ impl Checker for NodeRecovery {
                     format!("{node} refused requests at the end ({error}); list it in `expect.standby_nodes` if that is normal, or make `ready` wait until it serves")
                 }),
                 NodeState::Replaced
+                | NodeState::Degraded
                 | NodeState::NotServing
                 | NodeState::Removed
                 | NodeState::NotChecked => {}

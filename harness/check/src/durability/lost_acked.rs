@@ -1,6 +1,7 @@
 //! Checks that acknowledged writes are in the final read and are delivered to every recipient device (Jepsen's "lost
 //! write"; Kleppmann, Designing Data-Intensive Applications, chapters 5 and 9). An unacknowledged write that was
-//! observed, in a read or on a device, counts as acknowledged.
+//! observed, in a read or on a device, counts as acknowledged, unless the system does not
+//! [promise](SystemView::is_promised) that.
 //!
 //! A message that is merely undelivered at the end of the run is covered by `unseen`. It is lost if the device received
 //! a later message of the same log, or if every node reports an empty backlog. Otherwise the result is inconclusive.
@@ -55,7 +56,7 @@ fn is_consumed_only(system: &SystemView) -> bool {
 
 /// What the final read and a driver's consumer show about acknowledged writes. The true loss is between `lost` and
 /// `lost + unverified`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, schemars::JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 pub struct DataLoss {
     /// Writes that were acknowledged.
     pub acknowledged: u64,
@@ -63,6 +64,9 @@ pub struct DataLoss {
     pub lost: u64,
     /// Of those, the ones whose log has no complete final read, or that the consumer may yet receive.
     pub unverified: u64,
+    /// Of the acknowledged writes, the ones on a system that cannot be read back. Only their delivery was checked.
+    #[serde(default)]
+    pub delivery_only: u64,
 }
 
 impl DataLoss {
@@ -74,6 +78,7 @@ impl DataLoss {
             acknowledged: sum.acknowledged + it.acknowledged,
             lost: sum.lost + it.lost,
             unverified: sum.unverified + it.unverified,
+            delivery_only: sum.delivery_only + it.delivery_only,
         })
     }
 
@@ -82,6 +87,7 @@ impl DataLoss {
     pub fn of(history: &History, system: &SystemView) -> Self {
         let mut loss = Self {
             acknowledged: system.totals.acknowledged,
+            delivery_only: system.totals.acknowledged * u64::from(is_consumed_only(system)),
             ..Self::default()
         };
         let reads = system.final_reads();
@@ -131,6 +137,7 @@ impl DataLoss {
             acknowledged: system.totals.due,
             lost,
             unverified: missing - lost + late,
+            delivery_only: 0,
         }
     }
 }
@@ -151,6 +158,10 @@ fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAc
     let (mut unread, mut unchecked) = (BTreeSet::new(), 0);
     for item in system.unconfirmed_items() {
         let item = &item;
+        if !system.is_promised(item) {
+            unchecked += 1;
+            continue;
+        }
         let Some(read) = reads.get(item.log.as_str()) else {
             unread.insert(item.log.as_str());
             unchecked += 1;

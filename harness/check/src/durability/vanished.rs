@@ -6,7 +6,7 @@ use firedrill_core::{
     history::{Device, History, Name, StoredRead, SystemView},
 };
 
-use crate::{CheckAccumulator, Checker, describe};
+use crate::{CheckAccumulator, Checker, Policy, Requirement, describe};
 
 pub(crate) struct Vanished;
 
@@ -17,6 +17,10 @@ impl Checker for Vanished {
 
     fn description(&self) -> &'static str {
         "a message that was read or delivered once is in every later read"
+    }
+
+    fn policy(&self) -> Policy {
+        Requirement::NoLoss.into()
     }
 
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
@@ -34,7 +38,7 @@ impl Checker for Vanished {
             } else {
                 system.is_misplaced(item, log)
             };
-            if !is_there {
+            if !is_there && system.item(item).is_none_or(|it| system.is_promised(&it)) {
                 tally.violated(at, || {
                     let delivered = |it: &Device| format!("delivered to {}", describe::device(it.user, it.device));
                     let how = device.map_or_else(|| "read".to_owned(), delivered);

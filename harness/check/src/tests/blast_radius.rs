@@ -67,6 +67,23 @@ fn targeted_and_baseline_losses_are_ignored() {
 }
 
 #[test]
+fn sessions_and_operations_on_the_target_node_are_affected() {
+    // The failing sessions have logged in at `node`, or else their sends go there.
+    for class in [Class::LogIn, Class::Send] {
+        for (node, expected) in [("n1", Verdict::NotExercised), ("n2", Verdict::Fail)] {
+            let mut mutate = failing("shard:1", FAULT_MS);
+            let found = run_check(|event| {
+                mutate(event);
+                if let Event::Op(op) = event {
+                    op.node = (op.class == class).then(|| node.to_owned());
+                }
+            });
+            assert_eq!(found.verdict, expected, "{class:?} at {node}");
+        }
+    }
+}
+
+#[test]
 fn shards_led_by_target_are_affected() {
     let mut mutate = failing("shard:1", FAULT_MS);
     let named = run_check(|event| {

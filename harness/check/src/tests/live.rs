@@ -77,6 +77,7 @@ fn a_violation_that_the_guarantee_allows_is_not_reported() {
         let mut header = script().header();
         header.plan.systems[0].guarantee = Some(Guarantee {
             allows_duplicates: !exactly_once,
+            atomic_fan_out: false,
             ..Guarantee::STRICTEST
         });
         Vec::from_iter(follow(header, &events).0.into_iter().map(|it| it.1.check))

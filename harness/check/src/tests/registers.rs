@@ -33,6 +33,7 @@ fn final_value_must_follow_from_the_outcome_of_the_write() {
         write.outcome = outcome;
         let read = last.map(|reply| {
             Event::custom(FinalValue {
+                node: None,
                 system: write.system.clone(),
                 key,
                 began: at,

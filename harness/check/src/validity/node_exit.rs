@@ -1,6 +1,7 @@
 //! Checks that no process of the system exited unless the run stopped it, removed it or applied a fault that allows it.
+//! An exit before the steady state is a failed start, which makes the run inconclusive.
 
-use firedrill_core::history::{FaultWindow, History, Input, ProcessChange, ProcessEvent, SystemView};
+use firedrill_core::history::{FaultWindow, History, Input, Phase, ProcessChange, ProcessEvent, SystemView};
 
 use crate::{CheckAccumulator, Checker, Monitor, Policy, describe};
 
@@ -54,15 +55,14 @@ fn check_exit(history: &History, exit: &ProcessEvent, tally: &mut CheckAccumulat
     let ProcessChange::Ended { how, .. } = &exit.change else {
         return;
     };
-    if exit.at < history.tear_down() && !fault_allows_exit(history, exit) && !was_removed(history, exit) {
-        tally.violated(exit.at, || {
-            format!(
-                "{} (pid {}) exited unexpectedly at {}: {how}",
-                exit.node,
-                exit.pid,
-                describe::timestamp(exit.at)
-            )
-        });
+    if exit.at >= history.tear_down() || fault_allows_exit(history, exit) || was_removed(history, exit) {
+        return;
+    }
+    let (node, pid, at) = (&exit.node, exit.pid, describe::timestamp(exit.at));
+    let message = format!("{node} (pid {pid}) exited unexpectedly at {at}: {how}");
+    match history.phases.start(Phase::Steady) {
+        Some(steady) if steady <= exit.at => tally.violated(exit.at, || message),
+        _ => tally.inconclusive(|| format!("{message}; the system was still starting, so see the node's log")),
     }
 }
 
@@ -117,6 +117,11 @@ mod tests {
             },
         }));
         crate::evaluate(script.header(), events, &[&NodeExit])[0].verdict
+    }
+
+    #[test]
+    fn exit_before_the_steady_state_is_no_violation() {
+        assert_eq!(verdict(false, "n1", 500), Verdict::Unknown);
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub(super) fn selectors_must_select_something_that_is_measured() {
         ("recovery", "send[fault:2-flap].failover < 1s", ""),
         ("recovery", "send[zone:a].failover < 1s", "covers all clients"),
         ("recovery", "request.failover < 1s", "never measured"),
-        ("recovery", "send[fault:1-kill].downtime < 1s", "is on system web"),
+        ("recovery", "send[fault:1-kill].downtime < 1s", ""),
         ("operations", "operation[fault:3-rolling_restart].failed < 1", ""),
         (
             "operations",

@@ -80,7 +80,13 @@ pub const METRICS: &[MetricDef] = &[
         "lost",
         Unit::Count,
         Scope::Service,
-        "for `deliver`, the number of deliveries that never arrived; for `put`, of acknowledged writes that are gone",
+        "for `deliver`, the number of deliveries that never arrived; for `put` and `send`, of acknowledged writes that are gone",
+    ),
+    metric(
+        "disconnects",
+        Unit::Count,
+        Scope::Service,
+        "for `send` and `deliver`, the number of times that a session lost its connection, other than by a client fault",
     ),
     metric(
         "p50",

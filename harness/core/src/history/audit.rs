@@ -60,7 +60,7 @@ impl SystemView {
             if self.is_unconfirmed(&item) {
                 include(&mut audit.unconfirmed, item.intended);
             }
-            for delivery in self.deliveries_of(item) {
+            for delivery in self.deliveries_of(item).filter(Delivery::is_due) {
                 totals.due += 1;
                 totals.due_to_sender += u64::from(delivery.is_to_sender());
                 if delivery.delivered.is_none() {

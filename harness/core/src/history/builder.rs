@@ -90,7 +90,16 @@ impl HistoryBuilder {
             patience,
         };
         for planned in planned {
+            let plan = builder.history.plan();
+            let is_independent = |from: &str| {
+                extension::all()
+                    .iter()
+                    .any(|it| it.is_independent(plan, from, &planned.name))
+            };
+            let others = plan.systems.iter().map(|it| it.name.clone());
+            let affected_by = others.filter(|it| *it != planned.name && !is_independent(it)).collect();
             let (system, _) = builder.system(&planned.name);
+            system.affected_by = affected_by;
             (system.kind, system.guarantee) = (planned.kind, planned.guarantee);
         }
         builder

@@ -85,13 +85,15 @@ pub struct Delivery<'a> {
     pub session: u64,
     /// When it was first delivered to the device.
     pub delivered: Option<Nanos>,
+    /// See [`SystemView::is_promised`].
+    is_promised: bool,
 }
 
 impl Delivery<'_> {
-    /// Returns whether the message was committed, so that it must be delivered.
+    /// Returns whether the message was committed, and has been or must be delivered.
     #[must_use]
     pub fn is_due(&self) -> bool {
-        self.item.commit_status == CommitStatus::Committed
+        self.item.commit_status == CommitStatus::Committed && (self.is_promised || self.delivered.is_some())
     }
 }
 
@@ -319,6 +321,14 @@ impl SystemView {
         self.items_in(intended).flat_map(|item| self.deliveries_of(item))
     }
 
+    /// Returns whether the system must store and deliver a committed item. A driver's sessions are promised only the
+    /// acknowledged messages, unless the guarantee includes atomic fan-out.
+    #[inline]
+    #[must_use]
+    pub fn is_promised(&self, item: &Item<'_>) -> bool {
+        item.acked.is_some() || self.sessions.is_empty() || self.guarantee.is_none_or(|it| it.atomic_fan_out)
+    }
+
     /// Returns the expected deliveries of one item, sorted by user and device.
     #[inline]
     pub fn deliveries_of<'a>(&'a self, item: Item<'a>) -> impl Iterator<Item = Delivery<'a>> + Clone {
@@ -345,7 +355,9 @@ impl SystemView {
                 *delivered = Some(delivered.map_or(at, |earlier| earlier.min(at)));
             }
         });
+        let is_promised = self.is_promised(&item);
         due.into_iter().map(move |(device, delivered)| Delivery {
+            is_promised,
             item,
             user: device.user,
             device: device.device,

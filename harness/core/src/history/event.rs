@@ -456,6 +456,10 @@ pub struct SessionEvent {
 /// The [`SessionChange::Lost`] reason for a device that closed its stream after a sequence gap, to fetch the missing
 /// entries.
 pub const LOST_REASON_GAP: &str = "gap";
+/// The [`SessionChange::Lost`] reason for a device that a fault keeps disconnected.
+pub const LOST_REASON_DISCONNECTED: &str = "disconnected";
+/// The [`SessionChange::Lost`] reason for a device that the run makes log in again at once.
+pub const LOST_REASON_RESTARTED: &str = "restarted";
 
 /// How a session changed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -486,6 +490,18 @@ pub enum SessionChange {
     Resumed,
     /// The session was ended by the fence.
     Fenced,
+}
+
+impl SessionChange {
+    /// Returns whether the run itself paused, disconnected or restarted the device.
+    #[must_use]
+    pub fn is_requested(&self) -> bool {
+        match self {
+            Self::Paused => true,
+            Self::Lost { reason } => [LOST_REASON_DISCONNECTED, LOST_REASON_RESTARTED].contains(&reason.as_str()),
+            _ => false,
+        }
+    }
 }
 
 /// A fault changed state.
@@ -774,7 +790,7 @@ pub enum HarnessKind {
     ProxyFallback,
     /// The run is simulated, but this build cannot repeat it exactly.
     NotRepeatable,
-    /// An operation completed, but the system's own reports do not show its effect.
+    /// A warning that something was not confirmed, such as an operation whose effect the system's own reports do not show.
     Unconfirmed,
     /// A step's trigger condition never occurred, or its fault missed its targets or their traffic.
     NotTriggered,

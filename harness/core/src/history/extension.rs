@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use super::SystemView;
-use crate::registry::merge;
+use crate::{plan::RecordedPlan, registry::merge};
 
 /// Knowledge about a system that the analysis of its history needs. Register it with
 /// [`register_history_extension!`](crate::register_history_extension).
@@ -15,6 +15,12 @@ pub trait HistoryExtension: Sync {
     /// counts as served. The codes apply to all systems.
     fn application_errors(&self) -> &'static [&'static str] {
         &[]
+    }
+
+    /// Returns whether a fault in system `from` cannot cause an outage of another system `to`. Unless an extension knows
+    /// that, the analysis assumes that it can.
+    fn is_independent(&self, _plan: &RecordedPlan, _from: &str, _to: &str) -> bool {
+        false
     }
 
     /// Completes the state of a system of any kind, for example with [`SystemView::group_members`]. Called once, after

@@ -34,8 +34,10 @@ pub enum FaultScope {
     /// All clients.
     #[default]
     System,
-    /// The clients of the shards that its target nodes lead, or that lose their majority without them.
+    /// The clients that use its target nodes, and those of the shards that these nodes lead or that lose their majority.
     Nodes,
+    /// The sessions that it pauses, disconnects or restarts.
+    Sessions,
     /// These client groups, such as `zone:europe`.
     Clients(BTreeSet<String>),
 }

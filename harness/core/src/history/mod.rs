@@ -31,6 +31,7 @@ mod migration;
 mod name;
 mod nodes;
 mod operations;
+mod paths;
 mod placement;
 mod pods;
 mod queue;
@@ -79,6 +80,7 @@ pub use migration::{
 };
 pub use name::Name;
 pub use nodes::{NodeResult, NodeState, RequestCounts, node_results};
+pub use paths::{BrokenPath, PathKind, PathsChecked};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
 pub use pods::{ClockError, PodRestart};
 pub use reader::{

@@ -8,7 +8,7 @@ use std::{
 
 use serde::Serialize;
 
-use super::{FaultWindow, History, Phase, SystemView};
+use super::{BrokenPath, FaultWindow, History, PathKind, Phase, SystemView};
 use crate::base::{Nanos, Reorder};
 
 /// Fewer failures than this do not show that a node is broken.
@@ -26,6 +26,9 @@ pub enum NodeState {
     Serving,
     /// It failed after the last heal, although it served before the first fault, or joined nodes that did.
     Broken,
+    /// It passed its health checks after the last heal, but some of the load's traffic no longer passes between it and
+    /// another node.
+    Degraded,
     /// It was the only serving node and another took over, as when a primary is demoted.
     Replaced,
     /// It served neither before the first fault nor at the end.
@@ -124,7 +127,7 @@ struct Calm<'a> {
 impl<'a> Calm<'a> {
     /// Returns them all, in time order.
     fn all(history: &'a History, system: &'a SystemView) -> Vec<Self> {
-        let faults = history.faults_of(&system.name).filter(|it| it.effective.is_some());
+        let faults = history.faults_affecting(system).filter(|it| it.effective.is_some());
         let faults = faults
             .enumerate()
             .filter_map(|(position, it)| Some((it.requested?, position, it)));
@@ -220,7 +223,7 @@ impl Windows {
         let (steady, disturb, load_end) = (start(Phase::Steady)?, start(Phase::Disturb)?, start(Phase::Drain)?);
         let faults = || {
             history
-                .faults_of(&system.name)
+                .faults_affecting(system)
                 .filter(|fault| fault.effective.is_some())
         };
         let heals: Vec<Nanos> = faults().map(FaultWindow::ended).collect::<Option<_>>()?;
@@ -286,7 +289,32 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             (_, state) => state,
         };
     }
+    let paths = system.paths_checked(PathKind::BetweenNodes);
+    for node in paths
+        .iter()
+        .flat_map(|it| &it.broken)
+        .flat_map(|it| suspects(history, system, it))
+    {
+        let serving = results.iter_mut().filter(|it| it.state == NodeState::Serving);
+        serving
+            .filter(|it| it.node == node)
+            .for_each(|it| it.state = NodeState::Degraded);
+    }
     results
+}
+
+/// Returns the ends of a broken path that a fault targeted, or both ends if a fault targeted neither.
+fn suspects<'a>(history: &History, system: &SystemView, path: &'a BrokenPath) -> Vec<&'a str> {
+    let mut ends = Vec::from_iter([&path.from, &path.to].into_iter().flatten().map(String::as_str));
+    let is_target = |node: &&str| {
+        history
+            .faults_of(&system.name)
+            .any(|it| it.targets.iter().any(|it| it == node))
+    };
+    if ends.iter().any(is_target) {
+        ends.retain(is_target);
+    }
+    ends
 }
 
 impl History {

@@ -49,6 +49,9 @@ pub struct FinalValue {
     pub system: String,
     /// The key.
     pub key: String,
+    /// The node that was asked. `None` if the client chose it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
     /// When the read began.
     pub began: Nanos,
     /// When it ended.

@@ -55,6 +55,8 @@ pub struct SystemView {
     pub reports_digests: bool,
     /// What it guarantees, if it is tested through a driver.
     pub guarantee: Option<Guarantee>,
+    /// The other systems whose faults can cause an outage of this one.
+    pub affected_by: BTreeSet<String>,
     /// Health checks of its nodes, as recorded.
     pub health_checks: Vec<HealthCheck>,
     /// The first item id that more than one operation uses, which indicates a generator bug.
@@ -136,6 +138,12 @@ impl History {
     /// Returns the faults of one system, including both flaps and their bursts.
     pub fn faults_of<'a>(&'a self, system: &'a str) -> impl Iterator<Item = &'a FaultWindow> {
         self.faults.iter().filter(move |f| f.system == system)
+    }
+
+    /// Returns the faults of one system, and those of the systems that can affect it.
+    pub fn faults_affecting<'a>(&'a self, system: &'a SystemView) -> impl Iterator<Item = &'a FaultWindow> {
+        let faults = self.faults.iter();
+        faults.filter(move |it| it.system == system.name || system.affected_by.contains(&it.system))
     }
 
     /// Returns whether the history has a harness event of this kind.

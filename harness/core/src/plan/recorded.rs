@@ -47,6 +47,9 @@ pub struct Guarantee {
     pub allows_duplicates: bool,
     /// The order within a log.
     pub order: Order,
+    /// A message that reached one session must reach all its recipients, even if it was never acknowledged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub atomic_fan_out: bool,
 }
 
 /// The order in which the items of one log are seen. Each includes the ones before it.
@@ -62,11 +65,12 @@ pub enum Order {
 }
 
 impl Guarantee {
-    /// The default: it excuses nothing.
+    /// The default: it excuses nothing that happens to an acknowledged write.
     pub const STRICTEST: Self = Self {
         allows_loss: false,
         allows_duplicates: false,
         order: Order::Total,
+        atomic_fan_out: false,
     };
 }
 

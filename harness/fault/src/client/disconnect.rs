@@ -58,7 +58,7 @@ impl FaultKind for Disconnect {
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::new(self.clone(), Footprint::clients()))
+        Ok(ResolvedFault::new(self.clone(), Footprint::sessions()))
     }
 }
 

@@ -33,7 +33,7 @@ impl FaultKind for PauseClients {
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::new(self.clone(), Footprint::clients()))
+        Ok(ResolvedFault::new(self.clone(), Footprint::sessions()))
     }
 }
 

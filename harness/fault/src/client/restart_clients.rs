@@ -30,7 +30,7 @@ impl FaultKind for RestartClients {
     }
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        let mut footprint = Footprint::clients();
+        let mut footprint = Footprint::sessions();
         footprint.description = Some(match self.share.get() {
             1.0.. => "restart of all clients".to_owned(),
             share => format!("restart of {:.0} % of clients", share * 100.0),

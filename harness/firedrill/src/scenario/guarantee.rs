@@ -20,6 +20,8 @@ pub enum GuaranteeEntry {
     SenderOrdered,
     /// As `sender_ordered`, and all observers of a key or inbox see the same order.
     Ordered,
+    /// A message that reached one session reaches all its recipients, even if it was never acknowledged.
+    AtomicFanOut,
 }
 
 impl GuaranteeEntry {
@@ -29,6 +31,7 @@ impl GuaranteeEntry {
         entries.map_or(Guarantee::STRICTEST, |_| Guarantee {
             allows_loss: has(Self::AtMostOnce) || has(Self::BestEffort),
             allows_duplicates: has(Self::AtLeastOnce) || has(Self::BestEffort),
+            atomic_fan_out: has(Self::AtomicFanOut),
             order: match (has(Self::Ordered), has(Self::SenderOrdered)) {
                 (true, _) => Order::Total,
                 (false, true) => Order::PerSender,

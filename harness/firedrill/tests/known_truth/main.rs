@@ -4,6 +4,7 @@
 //! `FIREDRILL_SEEDS=FROM..TO` replaces the first 40 seeds. The rare seeds always run. A failure prints its seed, script and scenario.
 
 mod election;
+mod registers;
 mod script;
 mod sessions;
 mod target;
@@ -148,6 +149,34 @@ impl Run {
         }
     }
 
+    /// The metrics of a row agree with each other, as docs/recovery-time.md describes.
+    fn check_relations(&self, problems: &mut Vec<String>) {
+        for row in self
+            .results
+            .rows
+            .iter()
+            .filter(|row| row.time_to_recover_ms.value() > Some(0.0))
+        {
+            let recovered = row.time_to_recover_ms;
+            // An outage ends when the first good operation is scheduled, and a first success when that operation ends.
+            let latency = self.script.limit();
+            for (name, margin) in [
+                ("time_to_impact", latency),
+                ("time_to_first_success", latency),
+                ("time_to_recover_after_heal", 0.0),
+                ("downtime", 0.0),
+            ] {
+                let other = *row.metric(name).unwrap();
+                if other.low() > recovered.high().map(|high| high + margin) {
+                    let (class, fault) = (row.class, &row.fault);
+                    problems.push(format!(
+                        "{class}[{fault}].{name} is {other:?}, but time_to_recover is {recovered:?}"
+                    ));
+                }
+            }
+        }
+    }
+
     /// The SLO's success ratio and the number of lost writes are those in the target's log.
     fn check_counts(&self, problems: &mut Vec<String>) {
         let (served, from) = (&self.log.served, self.log.injected[0]);
@@ -275,6 +304,7 @@ async fn check_seeds(first: usize) {
             let mut problems = Vec::new();
             run.check_metrics(&mut problems);
             run.check_details(&mut problems);
+            run.check_relations(&mut problems);
             run.check_counts(&mut problems);
             run.check_load(&mut problems);
             run.check_verdict(&mut problems);

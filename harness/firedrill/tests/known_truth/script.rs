@@ -433,7 +433,7 @@ expect:
         )
     }
 
-    fn limit(&self) -> f64 {
+    pub(crate) fn limit(&self) -> f64 {
         self.p99.unwrap_or(DEFAULT_LIMIT)
     }
 

@@ -1,5 +1,7 @@
 //! The messaging workload against a three-node broker in memory, which counts what it loses and can have one bug.
 
+mod generated;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
@@ -17,7 +19,7 @@ use firedrill::{
         BoxError, FaultContext, FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault,
         SpecError, Toggle, register_fault,
     },
-    history::Class,
+    history::{Class, ReadItem},
     recovery::Measurement,
     register_system,
     scenario::{Findings, SystemEntry, SystemInfo, SystemSettings, Systems},
@@ -37,6 +39,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+/// The number of nodes that accept logins.
+const NODES: usize = 3;
 const VICTIM: &str = "u7";
 /// How long a login takes, one after the other.
 const LOGIN: Duration = Duration::from_millis(20);
@@ -64,6 +68,41 @@ enum Bug {
     DropsOneMember,
     /// Some messages arrive only well after the last one was sent.
     Trickles,
+    /// This user gets nothing after logging in again.
+    DeafAfterLogin(usize),
+    /// After a crash, nothing passes from the first node to the second.
+    LosesDirection([usize; 2]),
+    /// After a crash, this node drops the messages for topics.
+    LosesTopics(usize),
+    /// After a crash, this node drops the direct messages that the load sends.
+    LosesInboxes(usize),
+    /// A crash erases the stored messages, which have all been delivered.
+    ForgetsHistory,
+    /// Every send is refused while a paused session has messages waiting.
+    RefusesForSlowConsumer,
+    /// Every delivery waits while a paused session has messages waiting.
+    WaitsForSlowConsumer,
+    /// Some sends fail after the message has reached only some subscribers.
+    FailsDuringFanOut,
+}
+
+/// What a broker can do besides delivering.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, JsonSchema)]
+struct Features {
+    /// The number of further nodes, which refuse every login.
+    passive_nodes: usize,
+    read: Read,
+    claims_atomic_fan_out: bool,
+}
+
+/// What the client's read returns.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+enum Read {
+    #[default]
+    Missing,
+    /// It knows only the keys of `put` loads.
+    Nothing,
+    History,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -74,6 +113,8 @@ struct Settings {
     from_start: bool,
     allows_loss: bool,
     order: String,
+    #[serde(default)]
+    features: Features,
 }
 
 type Key = (String, u32);
@@ -88,6 +129,7 @@ struct Mailbox {
     is_paused: bool,
     queue: Vec<Message>,
     held: Vec<Message>,
+    logins: u32,
 }
 
 #[derive(Default)]
@@ -102,6 +144,32 @@ struct State {
     dropped: u64,
     /// The user and time of each login, in milliseconds.
     logins: Vec<(usize, f64)>,
+    /// The users whose connection a crash closed, once for each device.
+    closed: Vec<usize>,
+    /// The stored messages of each inbox.
+    history: BTreeMap<String, Vec<Vec<u8>>>,
+    /// The acknowledged messages of the load that were erased from `history`.
+    erased: u64,
+    /// The inboxes that the load has written to.
+    used: BTreeSet<String>,
+    /// The logins that a passive node refused, by user.
+    refused: BTreeMap<usize, u32>,
+}
+
+impl State {
+    fn has_slow_consumer(&self) -> bool {
+        self.mailboxes.values().any(|it| it.is_paused && !it.queue.is_empty())
+    }
+}
+
+/// Returns the number in a name such as `u7`.
+fn number(user: &str) -> usize {
+    user[1..].parse().unwrap()
+}
+
+/// Returns whether a body is the load's, and not a marker.
+fn is_load(body: &[u8]) -> bool {
+    payload::decode(body).is_some_and(|id| id < 1 << 63)
 }
 
 struct Broker {
@@ -177,7 +245,11 @@ impl SessionClient for Broker {
         let _turn = self.login.lock().await;
         self.clock.sleep(LOGIN).await;
         let (node, state) = (node.unwrap(), &mut *lock(&self.state));
+        if node >= NODES {
+            *state.refused.entry(number(&session.user)).or_default() += 1;
+        }
         if state.down.contains(&node)
+            || node >= NODES
             || (self.has(Bug::RefusesAtOneNode) && node == 1)
             || (self.has(Bug::RefusesOne) && session.user == VICTIM)
         {
@@ -185,13 +257,14 @@ impl SessionClient for Broker {
         }
         state
             .logins
-            .push((session.user[1..].parse().unwrap(), self.clock.now().as_millis_f64()));
+            .push((number(&session.user), self.clock.now().as_millis_f64()));
         let mailbox = state
             .mailboxes
             .entry((session.user.clone(), session.device))
             .or_default();
         assert_eq!(mailbox.link.replace((connection, node)), None);
         mailbox.inbox.clone_from(&session.inbox);
+        mailbox.logins += 1;
         mailbox.is_member = session.group.is_some();
         mailbox.queue.append(&mut mailbox.held);
         self.flush(mailbox);
@@ -207,12 +280,28 @@ impl SessionClient for Broker {
             .iter()
             .find_map(own)
             .ok_or(CallFailure::refused("closed"))?;
-        let is_load = payload::decode(&put.body).is_some_and(|id| id < 1 << 63);
+        let (is_load, has_crashed, has_slow_consumer) =
+            (is_load(&put.body), state.has_crashed, state.has_slow_consumer());
+        if has_slow_consumer && self.has(Bug::RefusesForSlowConsumer) {
+            return Err(CallFailure::refused("blocked"));
+        }
         let is_sampled = is_load && put.item.is_multiple_of(10);
         let is_apart = state.has_crashed && self.has(Bug::ReturnsApart);
         if is_load {
             state.last_sent_ms = self.clock.now().as_millis_f64();
+            state.used.insert(put.log.clone());
         }
+        let is_topic = put.log.starts_with('t');
+        let is_used_inbox = !is_topic && state.used.contains(&put.log);
+        let fails = is_sampled && is_topic && !state.down.is_empty() && self.has(Bug::FailsDuringFanOut);
+        if !fails {
+            state
+                .history
+                .entry(put.log.clone())
+                .or_default()
+                .push(put.body.to_vec());
+        }
+        let mut is_first = true;
         let member = state
             .rng
             .get_or_insert_with(|| ChaCha8Rng::seed_from_u64(0))
@@ -224,7 +313,14 @@ impl SessionClient for Broker {
             if mailbox.inbox != put.log && !(self.has(Bug::Leaks) && is_sampled && user == VICTIM) {
                 continue;
             }
+            if fails && !std::mem::take(&mut is_first) {
+                continue;
+            }
             let is_dropped = match mailbox.link {
+                _ if mailbox.logins > 1 && self.has(Bug::DeafAfterLogin(number(user))) => true,
+                Some((_, to)) if has_crashed && self.has(Bug::LosesDirection([from, to])) => true,
+                Some((_, to)) if has_crashed && is_topic && self.has(Bug::LosesTopics(to)) => true,
+                Some((_, to)) if has_crashed && is_used_inbox && self.has(Bug::LosesInboxes(to)) => true,
                 _ if self.has(Bug::StarvesOne) && user == VICTIM => true,
                 _ if self.has(Bug::DropsOneMember) && *device == 3 => true,
                 Some((_, to)) => to != from && (self.has(Bug::DropsAcrossNodes) || (is_apart && to.min(from) == 0)),
@@ -233,8 +329,9 @@ impl SessionClient for Broker {
             let message = (sender.clone(), put.body.to_vec());
             if is_dropped {
                 state.dropped += u64::from(is_load);
-            } else if is_sampled
-                && (self.has(Bug::HoldsUntilLogin) || self.has(Bug::Trickles) || self.has(Bug::Reorders))
+            } else if (has_slow_consumer && self.has(Bug::WaitsForSlowConsumer))
+                || (is_sampled
+                    && (self.has(Bug::HoldsUntilLogin) || self.has(Bug::Trickles) || self.has(Bug::Reorders)))
             {
                 mailbox.held.push(message);
             } else {
@@ -245,7 +342,10 @@ impl SessionClient for Broker {
                 self.flush(mailbox);
             }
         }
-        Ok(())
+        match fails {
+            true => Err(CallFailure::unknown("reset")),
+            false => Ok(()),
+        }
     }
 
     async fn disconnect(&self, connection: u64) {
@@ -256,6 +356,36 @@ impl SessionClient for Broker {
         self.with_connection(connection, |it| {
             it.is_paused = is_paused && !self.has(Bug::IgnoresPause)
         });
+        let state = &mut *lock(&self.state);
+        if self.has(Bug::WaitsForSlowConsumer) && !state.has_slow_consumer() {
+            for mailbox in state.mailboxes.values_mut() {
+                mailbox.queue.append(&mut mailbox.held);
+                self.flush(mailbox);
+            }
+        }
+    }
+
+    fn has_atomic_fan_out(&self) -> bool {
+        self.settings.features.claims_atomic_fan_out
+    }
+
+    fn reads(&self) -> bool {
+        self.settings.features.read != Read::Missing
+    }
+
+    async fn read(&self, inbox: &str) -> Result<Vec<ReadItem>, CallFailure> {
+        let state = lock(&self.state);
+        let stored = state
+            .history
+            .get(inbox)
+            .filter(|_| self.settings.features.read == Read::History);
+        let item = |(body, position): (&Vec<u8>, u64)| ReadItem {
+            position,
+            author: payload::author(body).unwrap(),
+            item: payload::decode(body),
+            hash: payload::hash(body),
+        };
+        Ok(stored.into_iter().flatten().zip(1..).map(item).collect())
     }
 
     fn allows_loss(&self) -> bool {
@@ -267,6 +397,10 @@ struct Client(Arc<Broker>);
 
 #[async_trait]
 impl OpClient for Client {
+    fn idempotent(&self) -> bool {
+        false
+    }
+
     fn balancer(&self) -> Option<&Balancer> {
         Some(&self.0.balancer)
     }
@@ -285,7 +419,9 @@ impl SystemSettings for Settings {
 
     fn plan(&self, _: &str, _: &SystemEntry, _: &Systems<'_>) -> serde_json::Result<Value> {
         let mut plan = serde_json::to_value(self)?;
-        let guarantee = json!({ "allows_loss": self.allows_loss, "allows_duplicates": false, "order": self.order });
+        let guarantee = json!({ "allows_loss": self.allows_loss, "allows_duplicates": false, "order": self.order,
+            "atomic_fan_out": self.features.claims_atomic_fan_out,
+        });
         plan["driver"] = json!({ "guarantee": guarantee });
         Ok(plan)
     }
@@ -342,7 +478,7 @@ impl System for InMemory {
     fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
         let broker = Arc::new(Broker {
             settings: self.0.clone(),
-            balancer: Balancer::new(["n1", "n2", "n3"].map(str::to_owned)),
+            balancer: Balancer::new((1..=NODES + self.0.features.passive_nodes).map(|it| format!("n{it}"))),
             clock: context.clock,
             sink: OnceLock::new(),
             objection: OnceLock::new(),
@@ -401,10 +537,15 @@ fn broker_of(context: &FaultContext) -> Arc<Broker> {
 impl Toggle for Crash {
     async fn set(&self, context: &FaultContext, active: bool) -> Result<String, BoxError> {
         let broker = broker_of(context);
-        let mut state = lock(&broker.state);
+        let state = &mut *lock(&broker.state);
         (state.down, state.has_crashed) = (BTreeSet::from_iter(active.then_some(self.0)), true);
-        for mailbox in state.mailboxes.values_mut() {
+        if active && broker.has(Bug::ForgetsHistory) {
+            let erased = std::mem::take(&mut state.history).into_values().flatten();
+            state.erased += erased.filter(|body| is_load(body)).count() as u64;
+        }
+        for ((user, _), mailbox) in &mut state.mailboxes {
             if let Some((connection, _)) = mailbox.link.take_if(|link| active && link.1 == self.0) {
+                state.closed.push(number(user));
                 broker.sink.wait()(connection, ConnectionEvent::Closed("reset")).unwrap();
             }
         }
@@ -475,7 +616,7 @@ impl Case {
     }
 }
 
-async fn run_scenario(yaml: String, dir: &Path) -> RunOutcome {
+pub(crate) async fn run_scenario(yaml: String, dir: &Path) -> RunOutcome {
     let controller = Controller::new();
     let started = controller.start(StartRequest {
         yaml,

@@ -457,7 +457,7 @@ register_backend!(BackendInfo {
     disks: false,
     images: false,
     existing: false,
-    simulates: &["known_truth", "known_sessions"],
+    simulates: &["known_truth", "known_sessions", "known_registers"],
     clean_up_run: |_, _, _| Box::pin(async { CleanupReport::default() }),
 });
 

@@ -498,6 +498,29 @@ fn drained_waits_for_the_last_backlog_and_for_a_single_late_message() {
     }
 }
 
+/// The fault hits the leader of shard 0. Some users of that node write only to shard 1, and can send nothing for 4 s.
+#[test]
+fn first_success_waits_for_starved_users_of_other_shards() {
+    let mut events = run(&[(5000, 9000)], &[(5000, 5100)]);
+    for event in &mut events {
+        match event {
+            Event::Fault(fault) => fault.shards = vec!["shard:0".to_owned()],
+            Event::Op(op) if op.class == Class::Send && op.session / 10 % 3 == 1 => {
+                op.shard = "shard:1".to_owned();
+                if (at(5000)..at(9000)).contains(&op.intended) {
+                    (op.outcome, op.done) = (Outcome::Ok, at(9001));
+                }
+            }
+            _ => {}
+        }
+    }
+    let rows = analyse(events);
+    for fault in ["run", "1-kill"] {
+        expect(&rows, fault, "send.time_to_first_success", 4000.0);
+        expect(&rows, fault, "send.worst_gap", 4000.0);
+    }
+}
+
 #[test]
 fn shard_has_no_gap_after_handing_off_traffic() {
     for until in [9000, 16_000] {

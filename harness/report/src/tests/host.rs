@@ -86,6 +86,28 @@ fn budget_that_the_host_may_have_broken_is_inconclusive() {
     }
 }
 
+/// The fault costs 1.2 s. For 6 s more, answers take 80 ms, which is above the limit but within the host's delays.
+#[test]
+fn overload_widens_the_interval_of_a_slow_recovery() {
+    for (sample, lowest) in [(busy(1.8), 0.0..=1200.0), (busy(0.0), 7000.0..=7200.0)] {
+        let analysis = on_host(&script(), "send.worst_gap < 10s", &sample, |events| {
+            let slow = Nanos::from_millis(6200)..Nanos::from_millis(12_200);
+            for op in each(events, op_mut).filter(|it| slow.contains(&it.intended)) {
+                op.done = op.sent.plus(Duration::from_millis(80));
+            }
+        });
+        let time = analysis
+            .rows()
+            .find(|it| it.class == "send")
+            .unwrap()
+            .time_to_recover_ms;
+        assert!(
+            time.value() > Some(7000.0) && lowest.contains(&time.low().unwrap()),
+            "{time:?}"
+        );
+    }
+}
+
 #[test]
 fn own_load_and_one_busy_processor_excuse_nothing() {
     let own_writes = HostSample {

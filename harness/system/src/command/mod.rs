@@ -32,10 +32,9 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_backend::{Backend, Capability, NodeSpec, START_TIMEOUT};
-use firedrill_core::history::Class;
 use firedrill_core::{
     base::{RunClock, lock},
-    history::{NodeStatus, Recorder},
+    history::{Class, Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
     target::{ExternalNodes, NodeName, Topology, TopologyNode},
 };
 use firedrill_workload::{
@@ -284,6 +283,11 @@ impl System for Command {
             None => self.built_in_client(loads)?,
         };
         lock(&self.members).set_client(&client);
+        let classes = Vec::from_iter(loads.iter().map(|load| load.class));
+        if let Some(text) = self.driver.as_ref().and_then(|it| it.unused_features(&classes)) {
+            let (at, kind) = (context.clock.now(), HarnessKind::Unconfirmed);
+            context.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
+        }
         let config = ItemConfig {
             system: self.name.clone(),
             number: context.number,

@@ -35,6 +35,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum items in one log.
 const ITEMS_MAX: usize = 2_000_000;
 
+/// Returns the sender's account in a stored body, if the load has accounts.
+type Author = fn(&[u8]) -> Option<u64>;
+
 /// How a workload uses a driver.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientSettings {
@@ -100,6 +103,38 @@ impl Driver {
         }
         self.failure().map_or(Ok(()), Err)
     }
+
+    /// Reads a whole log or inbox.
+    pub(super) async fn read(&self, log: &str, author: Author) -> Result<Vec<ReadItem>, CallFailure> {
+        self.read_log(log, author).await.map_err(|status| {
+            self.state.expect_unavailable("ReadLog", &status);
+            CallFailure::refused(shorten(status.message()))
+        })
+    }
+
+    async fn read_log(&self, log: &str, author: Author) -> Result<Vec<ReadItem>, tonic::Status> {
+        let request = ReadLogRequest { log: log.to_owned() };
+        let mut stream = self.rpc.clone().read_log(request).await?.into_inner();
+        let mut items: Vec<ReadItem> = Vec::new();
+        while let Some(stored) = stream.message().await? {
+            if let Some(last) = items.last().filter(|last| last.position >= stored.position) {
+                let (position, last) = (stored.position, last.position);
+                return Err(tonic::Status::internal(format!(
+                    "position {position} follows {last} in {log}"
+                )));
+            }
+            if items.len() >= ITEMS_MAX {
+                return Err(tonic::Status::internal(format!("{log} has over {ITEMS_MAX} items")));
+            }
+            items.push(ReadItem {
+                position: stored.position,
+                author: author(&stored.body).unwrap_or_default(),
+                item: payload::decode(&stored.body),
+                hash: payload::hash(&stored.body),
+            });
+        }
+        Ok(items)
+    }
 }
 
 /// No node is at fault, and no retry can succeed.
@@ -143,30 +178,6 @@ impl Client {
                 AttemptResult::failed(CallFailure::unknown(shorten(&response.error)))
             }
         }
-    }
-
-    async fn read_log(&self, log: &str) -> Result<Vec<ReadItem>, tonic::Status> {
-        let request = ReadLogRequest { log: log.to_owned() };
-        let mut stream = self.driver.rpc.clone().read_log(request).await?.into_inner();
-        let mut items: Vec<ReadItem> = Vec::new();
-        while let Some(stored) = stream.message().await? {
-            if let Some(last) = items.last().filter(|last| last.position >= stored.position) {
-                let (position, last) = (stored.position, last.position);
-                return Err(tonic::Status::internal(format!(
-                    "position {position} follows {last} in {log}"
-                )));
-            }
-            if items.len() >= ITEMS_MAX {
-                return Err(tonic::Status::internal(format!("{log} has over {ITEMS_MAX} items")));
-            }
-            items.push(ReadItem {
-                position: stored.position,
-                author: 0,
-                item: payload::decode(&stored.body),
-                hash: payload::hash(&stored.body),
-            });
-        }
-        Ok(items)
     }
 }
 
@@ -285,12 +296,9 @@ impl OpClient for Client {
     }
 
     async fn read(&self, log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
-        match self.read_log(log).await {
-            Ok(items) => AttemptResult::ok(items, None),
-            Err(status) => {
-                self.driver.state.expect_unavailable("ReadLog", &status);
-                AttemptResult::failed(CallFailure::refused(shorten(status.message())))
-            }
+        AttemptResult {
+            result: self.driver.read(log, |_| None).await,
+            answered_by: None,
         }
     }
 }

@@ -28,7 +28,7 @@ use std::{
 
 use firedrill_backend::{ClientNamespace, RemoteDriver};
 use firedrill_core::{
-    base::{Nanos, RunClock, lock},
+    base::{Class, Nanos, RunClock, lock},
     history::{DriverDelay, Event, GroupStatus, HarnessEvent, HarnessKind, NodeStatus, Recorder, STATUS_DELAY_GAUGE},
     target::group_of,
 };
@@ -76,6 +76,25 @@ pub(crate) fn groups(shards: Option<u32>) -> Vec<String> {
         || vec!["cluster".to_owned()],
         |count| (0..count).map(group_of).collect(),
     )
+}
+
+fn unused_features(features: &DriverFeatures, classes: &[Class]) -> Option<String> {
+    let uses = [
+        (features.reads, "`read`", &[Class::Put, Class::Send][..]),
+        (features.consumes, "`consume`", &[Class::Put]),
+        (features.sessions, "`connect`", &[Class::Send]),
+        (features.registers, "`compare_and_set`", &[Class::Register]),
+    ];
+    let is_unused = |users: &[Class]| !users.iter().any(|it| classes.contains(it));
+    let unused = uses
+        .into_iter()
+        .filter(|(is_implemented, _, users)| *is_implemented && is_unused(users));
+    let unused = Vec::from_iter(unused.map(|(_, name, _)| name)).join(" and ");
+    (!unused.is_empty() && !classes.is_empty() && !features.general_purpose).then(|| {
+        format!(
+            "the driver implements {unused}, which no load of this run uses; set `general_purpose` if that is intended"
+        )
+    })
 }
 
 /// A connection to a running driver. Dropping it ends the driver.
@@ -304,6 +323,13 @@ impl Driver {
         self.features.reports_status
     }
 
+    /// Returns a warning if the driver implements something that a load of these `classes` does not use. Its author may
+    /// believe that the run checks it.
+    #[must_use]
+    pub fn unused_features(&self, classes: &[Class]) -> Option<String> {
+        unused_features(&self.features, classes)
+    }
+
     /// Returns the number of replica groups. The status of each takes a call.
     #[must_use]
     pub fn shards(&self) -> u32 {
@@ -418,5 +444,26 @@ impl Driver {
 impl Drop for Driver {
     fn drop(&mut self) {
         self.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn feature_that_no_load_uses_gets_a_warning() {
+        let mut features = DriverFeatures {
+            reads: true,
+            consumes: true,
+            sessions: true,
+            ..DriverFeatures::default()
+        };
+        let unused = |features: &DriverFeatures, class| unused_features(features, &[class]).unwrap_or_default();
+        assert!(unused(&features, Class::Send).contains("implements `consume`, which"));
+        assert!(unused(&features, Class::Request).contains("`read` and `consume` and `connect`"));
+        assert_eq!(unused_features(&features, &[Class::Put, Class::Send]), None);
+        features.general_purpose = true;
+        assert_eq!(unused(&features, Class::Request), "");
     }
 }

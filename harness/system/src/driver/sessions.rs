@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
+use firedrill_core::history::ReadItem;
 use firedrill_proto::firedrill::v1::{
     self as proto, ListenRequest, PerformRequest, SetUpRequest, connection_event::Event, perform_request::Kind,
     perform_response::Outcome,
@@ -10,6 +11,7 @@ use firedrill_proto::firedrill::v1::{
 use firedrill_workload::{
     client::{CallFailure, Put},
     messaging::{ConnectionEvent, EventSink, Session, SessionClient},
+    payload,
 };
 
 use super::{ClientSettings, Driver, call_failed, shorten};
@@ -164,6 +166,18 @@ impl SessionClient for Sessions {
 
     fn allows_loss(&self) -> bool {
         self.settings.guarantee.allows_loss
+    }
+
+    fn has_atomic_fan_out(&self) -> bool {
+        self.settings.guarantee.atomic_fan_out
+    }
+
+    fn reads(&self) -> bool {
+        self.driver.features.reads
+    }
+
+    async fn read(&self, inbox: &str) -> Result<Vec<ReadItem>, CallFailure> {
+        self.driver.read(inbox, payload::author).await
     }
 
     fn start_timeout(&self) -> Duration {

@@ -37,16 +37,11 @@ use crate::{
     client::{AttemptResult, OpClient},
     dispatcher::{Dispatcher, Executor},
     engine::Engine,
+    read_back::{self, FINISH_TIMEOUT, RETRY_INTERVAL},
 };
 
-/// How long the fence, and the read of one log, are retried.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for one attempt at the fence.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval between retries of either.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Logs read concurrently.
-const READ_CONCURRENCY: usize = 8;
 
 /// The configuration of an item workload.
 pub struct ItemConfig {
@@ -335,19 +330,11 @@ impl Shared {
         timed_out: String,
         call: impl Fn() -> F,
     ) -> Result<T, String> {
-        let clock = self.engine.clock;
-        let deadline = clock.now().plus(FINISH_TIMEOUT);
-        loop {
-            let reason = match tokio::time::timeout(timeout, call()).await.map(|it| it.result) {
-                Ok(Ok(value)) => return Ok(value),
-                Ok(Err(failure)) => failure.reason,
-                Err(_) => timed_out.clone(),
-            };
-            if clock.now().plus(RETRY_INTERVAL) >= deadline {
-                return Err(reason);
-            }
-            clock.sleep(RETRY_INTERVAL).await;
-        }
+        read_back::retry(self.engine.clock, timeout, timed_out, || {
+            let attempt = call();
+            async { attempt.await.result }
+        })
+        .await
     }
 
     /// Reads the logs in turn, with a pause before each.
@@ -391,30 +378,11 @@ impl Shared {
 
 async fn read_back(shared: Arc<Shared>) -> ReadBackSummary {
     registers::read_all(&shared).await;
-    let mut summary = ReadBackSummary::default();
-    let mut waiting = sender::logs(&shared).into_iter().filter(|_| shared.client.reads());
-    let mut tasks = JoinSet::new();
-    loop {
-        while tasks.len() < READ_CONCURRENCY
-            && let Some(log) = waiting.next()
-        {
-            let shared = Arc::clone(&shared);
-            tasks.spawn(async move { shared.read(log).await });
-        }
-        let Some(ended) = tasks.join_next().await else {
-            return summary;
-        };
-        let Ok(read) = ended else {
-            // The task panicked, which has been printed. Count its log as incomplete.
-            summary.incomplete += 1;
-            continue;
-        };
-        summary.items += read.items.len() as u64;
-        if read.complete {
-            summary.complete += 1;
-        } else {
-            summary.incomplete += 1;
-        }
-        shared.engine.recorder.record(Event::Read(read));
-    }
+    let read = |log| {
+        let shared = Arc::clone(&shared);
+        async move { shared.read(log).await }
+    };
+    let logs = sender::logs(&shared).into_iter().filter(|_| shared.client.reads());
+    let reads = Vec::from_iter(logs.map(read));
+    read_back::read_logs(&shared.engine.recorder, reads).await
 }

@@ -1,17 +1,22 @@
 //! Generates the operations of a `register` load, and reads each key at the end.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use firedrill_core::{
     base::lock,
-    history::{ErrorCode, Event, FinalValue, RegisterCall, RegisterOperation, RegisterReply, Subject},
+    history::{
+        ErrorCode, Event, FinalValue, HarnessEvent, HarnessKind, RegisterCall, RegisterOperation, RegisterReply,
+        Subject,
+    },
 };
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 
-use super::{CALL_TIMEOUT, READ_CONCURRENCY, Shared};
-use crate::{ReadMode, RegisterSettings, Route, client::RegisterRequest, engine::Response};
+use super::{CALL_TIMEOUT, Shared};
+use crate::{
+    ReadMode, RegisterSettings, Route, client::RegisterRequest, engine::Response, read_back::READ_CONCURRENCY,
+};
 
 impl Response for RegisterReply {
     fn update_subject(&self, subject: &mut Subject) {
@@ -80,34 +85,62 @@ impl Registers {
     }
 }
 
-/// Reads every key that was used. Each reader stops at its first failure, which the check reports.
+/// A node, by its index and name. `None` lets the client choose.
+type Node = Option<(usize, String)>;
+
+/// Reads every key that was used, through each serving node. A replica may have lost keys that the load no longer uses.
 pub(super) async fn read_all(shared: &Arc<Shared>) {
-    let readers = (0..READ_CONCURRENCY).map(|_| {
-        let shared = Arc::clone(shared);
-        async move { while read_next(&shared).await.is_some() {} }
-    });
-    JoinSet::from_iter(readers).join_all().await;
+    let keys = std::mem::take(&mut *lock(&shared.register_keys));
+    let mut nodes: Vec<Node> = Vec::new();
+    if let Some(balancer) = shared.client.balancer() {
+        let (serving, all) = (balancer.serving(), balancer.names().iter().cloned().enumerate());
+        nodes.extend(all.filter(|(_, name)| serving.contains(name)).map(Some));
+    }
+    if nodes.is_empty() {
+        nodes.push(None);
+    }
+    let mut readers = JoinSet::new();
+    for node in nodes {
+        let keys = Arc::new(Mutex::new(keys.clone()));
+        for _ in 0..READ_CONCURRENCY {
+            readers.spawn(read_keys(Arc::clone(shared), Arc::clone(&keys), node.clone()));
+        }
+    }
+    // The check reports a key without any final read, but not a node that gave none.
+    if let Some(text) = readers.join_all().await.into_iter().flatten().min() {
+        let (at, kind) = (shared.engine.clock.now(), HarnessKind::NotReadBack);
+        let event = HarnessEvent { at, kind, text };
+        shared.engine.recorder.record(Event::Harness(event));
+    }
 }
 
-async fn read_next(shared: &Shared) -> Option<()> {
-    let (key, engine) = (lock(&shared.register_keys).pop()?, &shared.engine);
-    let request = RegisterRequest {
-        key,
-        call: RegisterCall::Read,
-        mode: ReadMode::Linearizable,
-    };
-    let (began, route) = (engine.clock.now(), Route::default());
-    let read = || shared.client.register(&request, &route);
-    let reply = shared
-        .retry(CALL_TIMEOUT, ErrorCode::Deadline.to_string(), read)
-        .await
-        .ok()?;
-    engine.recorder.record(Event::custom(FinalValue {
-        system: engine.system.clone(),
-        key: request.key,
-        began,
-        at: engine.clock.now(),
-        reply,
-    }));
-    Some(())
+/// Takes and reads keys until none is left or a read fails. Describes the failure, if it was that of a known node.
+async fn read_keys(shared: Arc<Shared>, keys: Arc<Mutex<Vec<String>>>, node: Node) -> Option<String> {
+    let (engine, (index, name)) = (&shared.engine, node.unzip());
+    loop {
+        let request = RegisterRequest {
+            key: lock(&keys).pop()?,
+            call: RegisterCall::Read,
+            mode: ReadMode::Linearizable,
+        };
+        let (began, route) = (engine.clock.now(), index.map_or_else(Route::default, Route::pinned));
+        let read = || shared.client.register(&request, &route);
+        let reply = match shared.retry(CALL_TIMEOUT, ErrorCode::Deadline.to_string(), read).await {
+            Ok(reply) => reply,
+            Err(reason) => {
+                return Some(format!(
+                    "the final read of {} through {} failed: {reason}",
+                    request.key, name?
+                ));
+            }
+        };
+        engine.recorder.record(Event::custom(FinalValue {
+            system: engine.system.clone(),
+            key: request.key,
+            node: name.clone(),
+            began,
+            at: engine.clock.now(),
+            reply,
+        }));
+    }
 }

@@ -4,10 +4,14 @@ use std::{
     future::pending,
     ops::ControlFlow,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use async_trait::async_trait;
-use firedrill_core::{base::lock, history::SessionChange};
+use firedrill_core::{
+    base::lock,
+    history::{LOST_REASON_DISCONNECTED, LOST_REASON_RESTARTED, SessionChange},
+};
 use rand_chacha::ChaCha8Rng;
 
 use super::{
@@ -26,6 +30,9 @@ const RECONNECT: RetrySpec = RetrySpec {
     back_off: true,
     budget: true,
 };
+
+/// The longest backoff of a health check. Users go only to nodes that have accepted a login, so they wait for it.
+const HEALTH_CHECK_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Why a device has no connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +53,8 @@ impl Ended {
     pub fn reason(&self) -> &str {
         match self {
             Self::Failed(failure) => &failure.reason,
-            Self::Disconnected => "disconnected",
-            Self::Restarted => "restarted",
+            Self::Disconnected => LOST_REASON_DISCONNECTED,
+            Self::Restarted => LOST_REASON_RESTARTED,
             Self::Fenced => "fenced",
         }
     }
@@ -154,8 +161,13 @@ impl Session {
             }
         };
         if ended != Ended::Fenced {
-            let reason = ended.reason().to_owned();
-            self.record(SessionChange::Lost { reason });
+            let lost = |reason: String| SessionChange::Lost { reason };
+            let mut change = lost(ended.reason().to_owned());
+            // The system's reason must not be taken for a client fault's.
+            if matches!(ended, Ended::Failed(_)) && change.is_requested() {
+                change = lost(format!("{} by the system", ended.reason()));
+            }
+            self.record(change);
         }
         ended
     }
@@ -164,7 +176,10 @@ impl Session {
     async fn back_off(&mut self, failure: &CallFailure) -> Option<Ended> {
         self.failures = self.failures.saturating_add(1);
         let retry_after = failure.retry_after.map(|wait| wait.min(RETRY_AFTER_MAX));
-        let wait = back_off(&RECONNECT, self.failures.saturating_add(1), retry_after, &mut self.rng);
+        let mut wait = back_off(&RECONNECT, self.failures.saturating_add(1), retry_after, &mut self.rng);
+        if self.device.identity().is_none() {
+            wait = wait.min(HEALTH_CHECK_BACKOFF_MAX);
+        }
         let clock = self.traffic.engine.clock;
         tokio::select! {
             biased;

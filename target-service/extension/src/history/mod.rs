@@ -1,5 +1,6 @@
 //! The events and operation details that the chat service adds to a history. See docs/history-format.md.
 
+mod dependencies;
 mod features;
 mod gateway;
 mod membership;
@@ -28,6 +29,10 @@ impl HistoryExtension for ChatHistory {
 
     fn application_errors(&self) -> &'static [&'static str] {
         &["GROUP_FULL", "NOT_MEMBER", "NO_SUCH_CONVERSATION"]
+    }
+
+    fn is_independent(&self, plan: &firedrill_core::plan::RecordedPlan, from: &str, to: &str) -> bool {
+        dependencies::is_independent(plan, from, to)
     }
 
     fn finish(&self, system: &mut SystemView) {

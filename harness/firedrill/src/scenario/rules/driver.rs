@@ -35,9 +35,10 @@ pub(super) fn driver(own: &CommandEntry, path: &str, findings: &mut Findings<'_>
         });
         let is_order = |it: &&GuaranteeEntry| matches!(it, GuaranteeEntry::Ordered | GuaranteeEntry::SenderOrdered);
         let orders = entries.iter().filter(is_order).count();
-        findings.check(orders <= 1 && entries.len() == orders + 1, &path, || {
+        let fan_outs = usize::from(entries.contains(&GuaranteeEntry::AtomicFanOut));
+        findings.check(orders <= 1 && entries.len() == orders + fan_outs + 1, &path, || {
             "list one of `exactly_once`, `at_least_once`, `at_most_once` and `best_effort`, and optionally `ordered` or \
-             `sender_ordered`"
+             `sender_ordered`, and `atomic_fan_out`"
                 .to_owned()
         });
     }
@@ -67,6 +68,12 @@ pub(super) fn guarantee_applies(
             "this guarantee allows loss, so it needs a budget; add one such as `{class}.lost < 100` to `expect.slo`"
         )
     });
+    let has_fan_out = scenario.load.is_empty() || classes.contains("send");
+    findings.check(
+        has_fan_out || !entries.contains(&GuaranteeEntry::AtomicFanOut),
+        &format!("{path}.guarantee"),
+        || "`atomic_fan_out` has no effect without a `send` load on this system; remove it".to_owned(),
+    );
     // A cluster or a preset may leave the load to others.
     let applies = scenario.load.is_empty() || classes.contains("put") || classes.contains("send");
     findings.check(applies || !system.has_driver(), &format!("{path}.guarantee"), || {

@@ -102,15 +102,22 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
         findings.add(path, problem);
     }
     findings.check(
-        expr.metric.name != "lost" || matches!(&*expr.class, "deliver" | "put"),
+        expr.metric.name != "lost" || matches!(&*expr.class, "deliver" | "put" | "send"),
         path,
         || {
             format!(
-                "`{}.lost` is never measured; use `deliver.lost` or `put.lost`",
+                "`{}.lost` is never measured; use `deliver.lost`, `send.lost` or `put.lost`",
                 expr.class
             )
         },
     );
+    let has_sessions = matches!(&*expr.class, "deliver" | "send");
+    findings.check(has_sessions || expr.metric.name != "disconnects", path, || {
+        format!(
+            "`{}.disconnects` is never measured; only a `send` load has sessions, so use `send.disconnects`",
+            expr.class
+        )
+    });
     let is_delivery_metric = matches!(expr.metric.name, "drained" | "time_to_full_recovery");
     findings.check(!is_delivery_metric || expr.class == "deliver", path, || {
         let name = expr.metric.name;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
+use firedrill_core::history::ReadItem;
 
 use crate::client::{CallFailure, Put, SUBSCRIBE_TIMEOUT};
 
@@ -76,6 +77,24 @@ pub trait SessionClient: Send + Sync {
 
     /// Returns whether the system may lose messages, so that waiting for all of them is pointless.
     fn allows_loss(&self) -> bool;
+
+    /// Returns whether a message that reached one session must reach all its recipients, even without an acknowledgement.
+    fn has_atomic_fan_out(&self) -> bool {
+        false
+    }
+
+    /// Returns whether [`SessionClient::read`] works.
+    fn reads(&self) -> bool {
+        false
+    }
+
+    /// Returns every message that the system has stored for an inbox, in order, whether or not it was delivered.
+    ///
+    /// # Errors
+    /// Fails if the system cannot be read now.
+    async fn read(&self, _inbox: &str) -> Result<Vec<ReadItem>, CallFailure> {
+        Err(CallFailure::rejected("the client does not implement `read`"))
+    }
 
     /// Returns how long the first logins may make no progress.
     fn start_timeout(&self) -> Duration {

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
@@ -49,6 +49,10 @@ pub(super) struct SessionState {
     pub(super) is_away: AtomicBool,
     /// Makes a connected session log in again.
     pub(super) log_in_again: Notify,
+    /// If set, the session logs in only at this node.
+    pub(super) pinned_node: Mutex<Option<usize>>,
+    /// The node of its first connection.
+    home: OnceLock<Option<usize>>,
     /// The latest connection that failed or ended, and why.
     pub(super) ended: watch::Sender<(u64, String)>,
     /// The connections up to this one are closed or paused, so they cannot get an item above this ID.
@@ -60,6 +64,11 @@ pub(super) struct SessionState {
 impl SessionState {
     pub(super) fn link(&self) -> Option<Link> {
         *self.link.borrow()
+    }
+
+    /// Returns the node of its first connection, or `None` if the client chooses the nodes.
+    pub(super) fn home(&self) -> Option<usize> {
+        self.home.get().copied().flatten()
     }
 
     fn next_connection(&self, slot: usize) -> u64 {
@@ -105,7 +114,10 @@ impl Shared {
         match event {
             ConnectionEvent::Closed(reason) => state.end(connection, reason),
             ConnectionEvent::Message { body, sender } => match payload::decode(body) {
-                Some(id) if id >= markers::FIRST => self.markers.arrived(id, self.population.members[slot].group.start),
+                Some(id) if id >= markers::FIRST => {
+                    let recipient = self.population.members[slot].group.start;
+                    self.markers.arrived(id, recipient, self.engine.clock.now());
+                }
                 Some(id) if connection <= silenced && id > after => {
                     return Err("which was closed or paused before the message was sent");
                 }
@@ -119,8 +131,7 @@ impl Shared {
         let ((slot, attempt), at) = (split(connection), self.engine.clock.now());
         let (member, session) = (&self.population.members[slot], session_number(slot));
         self.last_delivery.store(at.0, Ordering::Relaxed);
-        if let Some(item) = item {
-            // A message that one device has is due on the others, even without an acknowledgement.
+        if let Some(item) = item.filter(|_| self.sessions.has_atomic_fan_out()) {
             self.traffic.deliveries().acknowledged(item, at, self.timeout);
         }
         let author = match sender {
@@ -188,12 +199,21 @@ impl BrokerDevice {
         self.shared.engine.clock.now()
     }
 
-    /// Returns the session's home node, or after a failure any other, as with a name that resolves to all of them.
+    /// Returns the session's own node, or after a failure any other, as with a name that resolves to all of them.
+    ///
+    /// Only a first attempt goes to a node that has never accepted a login, such as an application's database. A monitor
+    /// finds out when such a node begins to accept them.
     fn choose_node(&mut self) -> Option<usize> {
+        if let Some(node) = self.monitored.or(*lock(&self.state().pinned_node)) {
+            return Some(node);
+        }
         let mut nodes = self.shared.nodes();
-        if self.monitored.is_some() {
-            return self.monitored;
-        } else if self.last_node.is_none() || nodes.len() == 1 {
+        let has_accepted = |node: &usize| self.shared.has_accepted_login[*node].load(Ordering::Relaxed);
+        let is_first = self.state().attempts.load(Ordering::Acquire) == 0;
+        if !is_first && nodes.iter().any(has_accepted) {
+            nodes.retain(has_accepted);
+        }
+        if self.last_node.is_none() || nodes.len() == 1 {
             return self.slot.checked_rem(nodes.len()).map(|index| nodes[index]);
         }
         nodes.retain(|node| Some(*node) != self.last_node);
@@ -243,6 +263,10 @@ impl Device for BrokerDevice {
             return Err(failure);
         }
         self.connected_at = self.now();
+        self.state().home.get_or_init(|| node);
+        if let Some(node) = node {
+            shared.has_accepted_login[node].store(true, Ordering::Relaxed);
+        }
         self.state().link.send_replace(Some(Link { connection, node }));
         Ok(SessionChange::Connected {
             connection: attempt,

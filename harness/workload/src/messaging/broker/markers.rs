@@ -2,9 +2,9 @@
 //! message from one that is still on its way, since these systems cannot be asked for their backlog.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -12,7 +12,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{ConsumerDrained, Event, HarnessEvent, HarnessKind, HealthCheck},
+    history::{ConsumerDrained, Event, HealthCheck},
 };
 use tokio::{sync::watch, task::JoinSet};
 
@@ -25,86 +25,164 @@ pub(super) const FIRST: u64 = 1 << 63;
 pub(super) const QUIET: Duration = Duration::from_secs(2);
 /// How long [`confirm_losses`] waits for the logins, and for the quiet.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
-/// It gives up on the remaining markers when none has arrived for this long.
-const MARKER_PATIENCE: Duration = Duration::from_secs(5);
+/// The remaining markers are given up when none has arrived for this long.
+pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 const IN_FLIGHT_MAX: usize = 256;
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
 /// For how long a successful login counts for a node's health.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The markers in flight, each with the slots that it has yet to reach.
+/// The slots that the markers of one path have yet to reach.
+type Unreached = watch::Sender<BTreeSet<usize>>;
+
+/// The markers whose paths are still being tested.
 #[derive(Debug, Default)]
 pub(super) struct Markers {
     sent: AtomicU64,
-    waiting: Mutex<BTreeMap<u64, watch::Sender<BTreeSet<usize>>>>,
+    /// When a marker last reached a recipient that had none yet, in nanoseconds.
+    last_arrival: AtomicU64,
+    /// By the marker's ID.
+    waiting: Mutex<BTreeMap<u64, Weak<Unreached>>>,
 }
 
 impl Markers {
-    pub(super) fn arrived(&self, id: u64, slot: usize) {
-        if let Some(waiting) = lock(&self.waiting).get(&id) {
-            waiting.send_if_modified(|slots| slots.remove(&slot));
+    pub(super) fn arrived(&self, id: u64, slot: usize, at: Nanos) {
+        let unreached = lock(&self.waiting).get(&id).and_then(Weak::upgrade);
+        if unreached.is_some_and(|it| it.send_if_modified(|slots| slots.remove(&slot))) {
+            self.last_arrival.store(at.0, Ordering::Relaxed);
         }
+    }
+
+    pub(super) fn last_arrival(&self) -> Nanos {
+        Nanos(self.last_arrival.load(Ordering::Relaxed))
+    }
+
+    /// Returns the ID of a new marker, whose arrivals count for as long as `unreached` exists.
+    fn register(&self, unreached: &Arc<Unreached>) -> u64 {
+        let (id, mut waiting) = (FIRST + self.sent.fetch_add(1, Ordering::Relaxed), lock(&self.waiting));
+        while let Some(oldest) = waiting.first_entry().filter(|it| it.get().strong_count() == 0) {
+            oldest.remove();
+        }
+        waiting.insert(id, Arc::downgrade(unreached));
+        id
     }
 }
 
-/// A sender, and subscribers of one inbox that its marker has yet to reach.
-struct Path {
-    sender: usize,
-    recipients: BTreeSet<usize>,
+/// A sender, and subscribers of one inbox that its markers have yet to reach.
+pub(super) struct Path {
+    pub(super) sender: usize,
+    unreached: Arc<Unreached>,
+    /// Whether a marker that was acknowledged but not delivered is followed by another.
+    resends: bool,
+    is_acknowledged: bool,
+    /// Why the latest test failed. `None` before the first test.
+    pub(super) error: Option<String>,
 }
 
 impl Path {
-    /// Sends a marker, and removes the recipients that get it within the load's timeout. Fails unless all do.
+    pub(super) fn new(sender: usize, recipients: BTreeSet<usize>) -> Self {
+        Self {
+            sender,
+            unreached: Arc::new(Unreached::new(recipients)),
+            resends: true,
+            is_acknowledged: false,
+            error: None,
+        }
+    }
+
+    /// Makes the path work only if its first acknowledged marker arrives.
+    pub(super) fn without_resends(self) -> Self {
+        Self { resends: false, ..self }
+    }
+
+    /// Returns the recipients that no marker has reached yet.
+    pub(super) fn recipients(&self) -> BTreeSet<usize> {
+        self.unreached.borrow().clone()
+    }
+
+    fn works(&self) -> bool {
+        self.unreached.borrow().is_empty()
+    }
+
+    /// Sends a marker, and fails unless all recipients get it within the load's timeout. If it arrives later, it still
+    /// counts for the next test.
     async fn test(&mut self, shared: &Shared) -> Result<(), String> {
-        let Some(first) = self.recipients.first() else {
+        let sent = match self.is_acknowledged && !self.resends {
+            true => Ok(()),
+            false => self.send(shared).await,
+        };
+        if sent.is_ok() {
+            self.is_acknowledged = true;
+            let mut unreached = self.unreached.subscribe();
+            let _ = tokio::time::timeout(shared.timeout, unreached.wait_for(BTreeSet::is_empty)).await;
+        }
+        match sent {
+            _ if self.works() => Ok(()),
+            Ok(()) => Err("acknowledged but not delivered".to_owned()),
+            Err(reason) => Err(reason),
+        }
+    }
+
+    async fn send(&self, shared: &Shared) -> Result<(), String> {
+        let Some(first) = self.unreached.borrow().first().copied() else {
             return Ok(());
         };
         let link = shared.states[self.sender].link().ok_or(NOT_CONNECTED)?;
-        let (markers, population) = (&shared.markers, &shared.population);
-        let item = FIRST + markers.sent.fetch_add(1, Ordering::Relaxed);
+        let (item, population) = (shared.markers.register(&self.unreached), &shared.population);
         let marker = Put {
             item,
-            log: population.inboxes[population.members[*first].inbox].address.clone(),
+            log: population.inboxes[population.members[first].inbox].address.clone(),
             body: payload::encode_from(population.members[self.sender].user, item, 0),
         };
-        let (waiting, mut left) = watch::channel(self.recipients.clone());
-        lock(&markers.waiting).insert(item, waiting);
         let sent = shared.sessions.send(link.connection, &marker, shared.timeout).await;
-        if sent.is_ok() {
-            let _ = tokio::time::timeout(shared.timeout, left.wait_for(BTreeSet::is_empty)).await;
-        }
-        lock(&markers.waiting).remove(&item);
-        self.recipients.clone_from(&left.borrow());
-        match sent {
-            _ if self.recipients.is_empty() => Ok(()),
-            Ok(()) => Err("acknowledged but not delivered".to_owned()),
-            Err(failure) => Err(failure.reason),
+        sent.map_err(|failure| failure.reason)
+    }
+}
+
+/// When [`test_all`] gives up, and how much it sends at once.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    /// How long no marker may arrive.
+    pub(super) patience: Duration,
+    pub(super) deadline: Nanos,
+    pub(super) in_flight: usize,
+}
+
+impl Limits {
+    /// Returns limits without a deadline.
+    pub(super) const fn patience(patience: Duration) -> Self {
+        Self {
+            patience,
+            deadline: Nanos(u64::MAX),
+            in_flight: IN_FLIGHT_MAX,
         }
     }
 }
 
-/// Tests the paths until all have worked, or none has for `patience`. Returns the recipients that were not reached.
-async fn test_all(shared: &Arc<Shared>, mut paths: Vec<Path>, patience: Duration) -> BTreeSet<usize> {
-    let (clock, mut tests) = (shared.engine.clock, JoinSet::new());
-    let mut progress = clock.now();
+/// Tests the paths until all have worked, or until a limit is reached. Returns the paths that have not worked.
+pub(super) async fn test_all(shared: &Arc<Shared>, paths: Vec<Path>, limits: Limits) -> Vec<Path> {
+    let (clock, mut tests, mut paths) = (shared.engine.clock, JoinSet::new(), VecDeque::from(paths));
+    let began = clock.now();
     loop {
-        while tests.len() < IN_FLIGHT_MAX
-            && clock.now().since(progress) < patience
-            && let Some(mut path) = paths.pop()
+        while tests.len() < limits.in_flight
+            && clock.now().since(began.max(shared.markers.last_arrival())) < limits.patience
+            && clock.now() < limits.deadline
+            && let Some(mut path) = paths.pop_front()
         {
             let shared = Arc::clone(shared);
             tests.spawn(async move {
-                if path.test(&shared).await.is_err() {
+                path.error = path.test(&shared).await.err();
+                if path.error.is_some() {
                     clock.sleep(POLL_INTERVAL * 4).await;
                 }
                 path
             });
         }
         match tests.join_next().await {
-            Some(Ok(path)) if path.recipients.is_empty() => progress = clock.now(),
-            Some(Ok(path)) => paths.insert(0, path),
+            Some(Ok(path)) if path.works() => {}
+            Some(Ok(path)) => paths.push_back(path),
             Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
-            None => return paths.into_iter().flat_map(|path| path.recipients).collect(),
+            None => return paths.into_iter().filter(|path| !path.works()).collect(),
         }
     }
 }
@@ -142,12 +220,13 @@ pub(super) async fn flush(shared: Arc<Shared>) {
     for ((inbox, _), recipients) in group(&shared, &shared.lacking(), |_| None) {
         let senders = shared.population.inboxes[inbox].senders.iter();
         let by_node: BTreeMap<_, _> = senders.map(|slot| (shared.node_of(*slot), *slot)).collect();
-        paths.extend(by_node.into_values().map(|sender| Path {
-            sender,
-            recipients: recipients.clone(),
-        }));
+        paths.extend(
+            by_node
+                .into_values()
+                .map(|sender| Path::new(sender, recipients.clone())),
+        );
     }
-    test_all(&shared, paths, Duration::MAX).await;
+    test_all(&shared, paths, Limits::patience(Duration::MAX)).await;
 }
 
 /// Records for each session that lacks messages that the system has nothing left for it: it logged in again, got a marker
@@ -175,13 +254,9 @@ pub(super) async fn confirm_losses(shared: Arc<Shared>) {
     let is_back = |slot: &usize| members(slot).all(|it| !old.contains_key(&it));
     let back = lacking.into_iter().filter(is_back).collect();
     let groups = group(&shared, &back, |slot| shared.node_of(slot)).into_values();
-    let path = |recipients: BTreeSet<usize>| {
-        Some(Path {
-            sender: *recipients.first()?,
-            recipients,
-        })
-    };
-    let unreached = test_all(&shared, groups.filter_map(path).collect(), MARKER_PATIENCE).await;
+    let path = |recipients: BTreeSet<usize>| Some(Path::new(*recipients.first()?, recipients));
+    let failed = test_all(&shared, groups.filter_map(path).collect(), Limits::patience(PATIENCE)).await;
+    let unreached = failed.iter().flat_map(Path::recipients).collect();
     if wait_for_quiet(&shared, clock.now().plus(CONFIRM_TIMEOUT)).await {
         for slot in back.difference(&unreached).flat_map(members) {
             engine.recorder.record(Event::custom(ConsumerDrained {
@@ -192,11 +267,9 @@ pub(super) async fn confirm_losses(shared: Arc<Shared>) {
         }
     }
     if let late @ 1.. = pending.saturating_sub(shared.traffic.pending()) {
-        engine.recorder.record(Event::Harness(HarnessEvent {
-            at: clock.now(),
-            kind: HarnessKind::Unconfirmed,
-            text: format!("{late} deliveries arrived only when their recipients logged in again, after the drain"),
-        }));
+        shared.warn(format!(
+            "{late} deliveries arrived only when their recipients logged in again, after the drain"
+        ));
     }
 }
 
@@ -218,10 +291,8 @@ pub(super) async fn monitor(shared: Arc<Shared>, node: usize) {
                 |slot: &usize| members.contains(&(slot - monitors.start)) && shared.states[*slot].link().is_some();
             let partner = others.iter().copied().find(is_up).unwrap_or(own);
             let pick = balancer.pick(&Route::pinned(node));
-            let [mut out, mut back] = [(own, partner), (partner, own)].map(|(sender, recipient)| Path {
-                sender,
-                recipients: [recipient].into(),
-            });
+            let [mut out, mut back] =
+                [(own, partner), (partner, own)].map(|(sender, recipient)| Path::new(sender, [recipient].into()));
             let mut error = match shared.states[own].link() {
                 None => Some(format!("{NOT_CONNECTED}: {}", shared.states[own].ended.borrow().1)),
                 Some(_) => {

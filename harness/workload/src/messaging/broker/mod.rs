@@ -1,23 +1,25 @@
-//! `send` loads on a system that delivers to inboxes and cannot be read back.
+//! `send` loads on a system that delivers to inboxes.
 
 mod client;
 mod device;
 mod markers;
+mod paths;
 mod population;
 mod sender;
+mod storage;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, Subject},
+    history::{Class, Event, HarnessEvent, HarnessKind, Subject},
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 
@@ -29,7 +31,7 @@ use self::{
 };
 use super::{Device, Executors, POLL_INTERVAL, Service, Source, Traffic, session_number};
 use crate::{
-    Balancer, LoadSpec, UserTrackers, WorkloadError,
+    Balancer, LoadSpec, ReadBackSummary, UserTrackers, WorkloadError,
     client::OpClient,
     engine::{Engine, Intent},
     items::ItemConfig,
@@ -49,6 +51,8 @@ pub struct Broker {
     flush: JoinSet<()>,
     /// When all of those had arrived.
     flushed: Option<Nanos>,
+    /// Whether the inboxes are read at the end.
+    reads: bool,
 }
 
 struct Shared {
@@ -63,6 +67,8 @@ struct Shared {
     /// By slot.
     states: Vec<SessionState>,
     first_logins: Semaphore,
+    /// By node, whether a user or a monitor has ever logged in there.
+    has_accepted_login: Vec<AtomicBool>,
     traffic: Arc<Traffic>,
     /// When the last message arrived, in nanoseconds.
     last_delivery: AtomicU64,
@@ -87,15 +93,16 @@ impl Broker {
                 "a `send` load needs a driver with the feature `sessions`; use a `put` load, or see docs/drivers.md",
             )
         })?;
+        let nodes = config.client.balancer().map_or(0, |it| it.names().len());
         // A single node gets all the load, whatever its health.
-        let nodes = config.client.balancer().map(|it| it.names().len()).filter(|it| *it > 1);
+        let monitors = if nodes > 1 { nodes } else { 0 };
         let has_probe = config.loads.iter().any(|load| load.probe.is_some());
         let probes = if has_probe {
             members(&*config.client).len().max(config.client.shards().len()).max(1)
         } else {
             0
         };
-        let population = Population::new(&config.loads, probes, nodes.unwrap_or(0), &config.streams);
+        let population = Population::new(&config.loads, probes, monitors, &config.streams);
         let timeout_ms = config.loads.iter().map(|load| load.op_timeout_ms).max();
         let engine = Engine::new(
             &config.system,
@@ -115,6 +122,7 @@ impl Broker {
             states: population.members.iter().map(|_| SessionState::default()).collect(),
             population,
             first_logins: Semaphore::new(FIRST_LOGINS_MAX),
+            has_accepted_login: (0..nodes).map(|_| AtomicBool::new(false)).collect(),
             last_delivery: AtomicU64::new(0),
             markers: Markers::default(),
         };
@@ -122,6 +130,7 @@ impl Broker {
             number: config.number,
             shared: Arc::new(shared),
             flushed: None,
+            reads: false,
             monitors: JoinSet::new(),
             flush: JoinSet::new(),
         })
@@ -161,6 +170,14 @@ impl Shared {
 
     fn node_name(&self, node: Option<usize>) -> Option<&str> {
         Some(&self.client.balancer()?.names()[node?])
+    }
+
+    /// Adds a warning to the run's summary.
+    fn warn(&self, text: String) {
+        let (at, kind) = (self.engine.clock.now(), HarnessKind::Unconfirmed);
+        self.engine
+            .recorder
+            .record(Event::Harness(HarnessEvent { at, kind, text }));
     }
 
     fn intent(&self, slot: usize, class: Class, intended: Nanos) -> Intent {
@@ -208,6 +225,16 @@ impl Service for Broker {
 
     fn start_timeout(&self) -> Duration {
         self.shared.sessions.start_timeout()
+    }
+
+    async fn prepare(&mut self, executors: &Executors) -> Result<(), WorkloadError> {
+        if self.shared.sessions.reads() {
+            self.reads = executors
+                .devices
+                .run(storage::covers_inboxes(Arc::clone(&self.shared)))
+                .await?;
+        }
+        Ok(())
     }
 
     fn start(&mut self, executors: &Executors) -> Result<Vec<Source>, WorkloadError> {
@@ -264,8 +291,22 @@ impl Service for Broker {
     /// A send that takes effect late has an unknown outcome, so only the deliveries need evidence.
     async fn fence(&mut self, executors: &Executors) -> Result<(), WorkloadError> {
         self.flush.shutdown().await;
-        let confirm = markers::confirm_losses(Arc::clone(&self.shared));
-        executors.devices.run(confirm).await
+        let shared = Arc::clone(&self.shared);
+        let gather = async move {
+            // The later steps make sessions log in again, which may repair a session that gets nothing.
+            paths::check_sessions(&shared).await;
+            markers::confirm_losses(Arc::clone(&shared)).await;
+            paths::check_nodes(&shared).await;
+        };
+        executors.devices.run(gather).await
+    }
+
+    async fn read_back(&mut self, executors: &Executors) -> ReadBackSummary {
+        if !self.reads {
+            return ReadBackSummary::default();
+        }
+        let read = storage::read_all(Arc::clone(&self.shared));
+        executors.devices.run(read).await.unwrap_or_default()
     }
 
     async fn shut_down(&mut self) {

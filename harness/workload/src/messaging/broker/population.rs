@@ -29,6 +29,7 @@ pub(super) struct Inbox {
     pub(super) address: String,
     /// Its name in the history.
     pub(super) log: String,
+    pub(super) is_topic: bool,
     pub(super) users: Vec<u64>,
     /// One slot of each recipient.
     pub(super) subscribers: Vec<usize>,
@@ -73,6 +74,9 @@ impl Population {
         for (number, load) in loads.iter().enumerate() {
             let names = (topic_number..topic_number + load.topics).map(|it| format!("t{}", it + 1));
             let topics: Vec<usize> = names.map(|name| population.add_inbox(&name)).collect();
+            topics
+                .iter()
+                .for_each(|topic| population.inboxes[*topic].is_topic = true);
             topic_number += load.topics;
             let topic_of = |user: usize| user.checked_rem(topics.len()).map(|index| topics[index]);
             let users = (0..load.users as usize)
@@ -150,6 +154,11 @@ impl Population {
         let distance = if *has_topics { 0 } else { 1 + round % partners };
         let recipient = ring[(index + distance) % ring.len()];
         (ring[index] + round / partners % devices, self.members[recipient].inbox)
+    }
+
+    /// Returns the inboxes that a load or a probe writes to, with their indexes.
+    pub(super) fn used_inboxes(&self) -> impl Iterator<Item = (usize, &Inbox)> {
+        self.inboxes.iter().enumerate().filter(|(_, it)| !it.senders.is_empty())
     }
 
     /// Returns the user and device of a slot in the history, where a consumer group is one device.

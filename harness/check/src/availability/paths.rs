@@ -1,0 +1,48 @@
+//! Judges the markers that a `send` load sends along its paths at the end of a run.
+
+use firedrill_core::history::{BrokenPath, History, PathKind, SystemView};
+
+use crate::{CheckAccumulator, describe};
+
+/// Adds a violation for each broken path of this kind, unless it ends at a node that may be a standby.
+pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tally: &mut CheckAccumulator) {
+    let Some(checked) = system.paths_checked(kind) else {
+        return;
+    };
+    tally.add_assertions(checked.working);
+    let standby = &history.plan().expect.standby_nodes;
+    let has_standby = |path: &BrokenPath| {
+        [&path.from, &path.to]
+            .into_iter()
+            .flatten()
+            .any(|it| standby.contains(it))
+    };
+    for path in checked
+        .broken
+        .iter()
+        .filter(|path| kind == PathKind::ToSession || !has_standby(path))
+    {
+        tally.add_assertions(1);
+        tally.violated(checked.at, || {
+            let on = |node: &Option<String>| node.as_ref().map(|it| format!(" on {it}")).unwrap_or_default();
+            let (inbox, error) = (&path.inbox, &path.error);
+            let recipient = match (kind, &path.to) {
+                (PathKind::BetweenNodes, Some(node)) => format!("its subscribers on {node}"),
+                _ => describe::device(path.user, path.device) + &on(&path.to),
+            };
+            format!(
+                "after the last heal, messages to {inbox} from a sender{} do not reach {recipient} ({error})",
+                on(&path.from)
+            )
+        });
+    }
+    if checked.undecided > 0 {
+        tally.inconclusive(|| {
+            format!(
+                "{} paths could not be checked after the load: a session could not log in at its first node, or the \
+                 system was too slow; see the nodes' logs",
+                checked.undecided
+            )
+        });
+    }
+}

@@ -1,0 +1,70 @@
+//! What the markers at the end of a `send` load showed about the paths that its messages take.
+
+use serde::{Deserialize, Serialize};
+
+use super::{CustomEvent, SystemView};
+use crate::base::Nanos;
+
+/// Which paths a [`PathsChecked`] covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PathKind {
+    /// To each session, on the connection that it had when the load ended.
+    ToSession,
+    /// From each node to each node, for each kind of traffic that the load sent between them.
+    BetweenNodes,
+}
+
+/// Markers were sent along paths after the load had ended. A path is one sender and one inbox.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PathsChecked {
+    /// The system.
+    pub system: String,
+    /// When the check ended.
+    pub at: Nanos,
+    /// Which paths it covers.
+    pub kind: PathKind,
+    /// The number of paths whose marker reached every recipient.
+    pub working: u64,
+    /// The number of paths without a result, because the check ran out of time or a session could not log in.
+    pub undecided: u64,
+    /// The recipients that no marker reached. The list is cut off at 1,000.
+    pub broken: Vec<BrokenPath>,
+}
+
+/// A recipient that got no marker from a sender.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BrokenPath {
+    /// The inbox, such as `inbox:u7` or `inbox:t1`.
+    pub inbox: String,
+    /// The recipient's account.
+    pub user: u64,
+    /// The recipient's device.
+    pub device: u32,
+    /// The sender's node. `None` if the client chooses the nodes.
+    pub from: Option<String>,
+    /// The recipient's node. `None` if the client chooses the nodes, or if the recipient is a consumer group.
+    pub to: Option<String>,
+    /// Why the last marker failed, such as `acknowledged but not delivered`.
+    pub error: String,
+}
+
+impl SystemView {
+    /// Returns the check of this kind of paths, if the run had one.
+    #[must_use]
+    pub fn paths_checked(&self, kind: PathKind) -> Option<&PathsChecked> {
+        self.events::<PathsChecked>().find(|it| it.kind == kind)
+    }
+}
+
+impl CustomEvent for PathsChecked {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
+crate::register_payload!(PathsChecked as CustomEvent, "paths_checked");

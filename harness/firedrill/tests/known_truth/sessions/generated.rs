@@ -1,0 +1,204 @@
+//! Generates a load, a fault and a bug from each seed, and compares the results with what the broker knows.
+//!
+//! The loads are light and most bugs begin only when a node returns, so the load itself often meets none of them.
+
+use super::*;
+
+const SEEDS_PER_KIND: u64 = 4;
+/// Each kind of run is one fault, and one bug that it brings out or none.
+const KINDS: u64 = 13;
+
+/// What must follow from a run's bug.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Truth {
+    Passes,
+    /// This check is violated.
+    Violates(&'static str),
+}
+
+#[derive(Debug)]
+struct Script {
+    seed: u64,
+    users: usize,
+    devices: usize,
+    topics: usize,
+    allows_loss: bool,
+    features: Features,
+    step: String,
+    bug: Bug,
+    truth: Truth,
+}
+
+impl Script {
+    fn generate(seed: u64) -> Self {
+        use Truth::{Passes, Violates};
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let (node, lasts_ms) = (rng.random_range(0..NODES), rng.random_range(2500..4000));
+        let crash = format!("crash: {node}, heal_after: {lasts_ms}ms");
+        let hold = |fault| format!("{fault}: {{ share: 0.3 }}, heal_after: {lasts_ms}ms");
+        let mut script = Self {
+            seed,
+            users: rng.random_range(16..40),
+            devices: rng.random_range(1..3),
+            // With three topics, all subscribers of a topic would be on one node.
+            topics: [0, 2, 4][rng.random_range(0..3)],
+            allows_loss: rng.random(),
+            features: Features {
+                passive_nodes: 0,
+                read: [Read::Missing, Read::Nothing, Read::History][rng.random_range(0..3)],
+                claims_atomic_fan_out: false,
+            },
+            step: crash,
+            bug: Bug::None,
+            truth: Passes,
+        };
+        let peer = (node + rng.random_range(1..NODES)) % NODES;
+        let direction = if rng.random() { [node, peer] } else { [peer, node] };
+        (script.bug, script.truth) = match seed % KINDS {
+            0 => (Bug::None, Passes),
+            1 => {
+                script.features.passive_nodes = rng.random_range(2..6);
+                (Bug::None, Passes)
+            }
+            2 => {
+                script.step = hold(if rng.random() { "pause_clients" } else { "disconnect" });
+                (Bug::None, Passes)
+            }
+            3 => {
+                // Many users get no message between the fault and the end of the load.
+                (script.users, script.devices, script.topics) = (rng.random_range(500..700), 1, 0);
+                RESTART.clone_into(&mut script.step);
+                (
+                    Bug::DeafAfterLogin(rng.random_range(1..=script.users)),
+                    Violates("liveness"),
+                )
+            }
+            4 => (Bug::LosesDirection(direction), Violates("node-recovery")),
+            5 => {
+                script.topics = script.topics.max(2);
+                (Bug::LosesTopics(node), Violates("node-recovery"))
+            }
+            6 => {
+                script.topics = 0;
+                (Bug::LosesInboxes(node), Violates("node-recovery"))
+            }
+            7 | 8 => {
+                script.allows_loss = false;
+                script.features.read = [Read::History, script.features.read][usize::from(seed % KINDS == 8)];
+                let is_seen = script.features.read == Read::History;
+                (
+                    Bug::ForgetsHistory,
+                    if is_seen { Violates("lost-acked") } else { Passes },
+                )
+            }
+            9 | 10 => {
+                script.step = hold("pause_clients");
+                let bug = [Bug::RefusesForSlowConsumer, Bug::WaitsForSlowConsumer][usize::from(seed % KINDS == 10)];
+                (bug, Violates("blast-radius"))
+            }
+            kind => {
+                (script.topics, script.allows_loss) = (script.topics.max(2), false);
+                script.features.claims_atomic_fan_out = kind == 12;
+                (
+                    Bug::FailsDuringFanOut,
+                    if kind == 12 { Violates("lost-acked") } else { Passes },
+                )
+            }
+        };
+        script
+    }
+
+    async fn run(&self) -> (RunOutcome, Arc<Broker>) {
+        let dir = tempfile::tempdir().unwrap();
+        let name = dir.path().display().to_string();
+        let mut send = json!({ "users": self.users, "devices": self.devices });
+        if self.topics > 0 {
+            send["topics"] = self.topics.into();
+        }
+        let system = json!({
+            "kind": "known_sessions", "nodes": NODES + self.features.passive_nodes, "name": name, "bug": self.bug,
+            "from_start": true, "allows_loss": self.allows_loss, "order": "total", "features": self.features,
+        });
+        let load = json!({ "send": send, "rate": "20/s", "timeout": "500ms" });
+        let yaml = format!(
+            "version: 2\nname: sessions\ndescription: Sessions.\nseed: {}\nsystem: {system}\nload: [{load}]\n\
+             steady_state: {{ for: 2s, timeout: 10s, require: ['send.success >= 99%', 'deliver.success >= 99%'] }}\n\
+             steps: [{{ at: 1s, {} }}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
+             expect: {{ slo: ['send.disconnects < 10000', 'deliver.lost < 10000'] }}\n",
+            self.seed, self.step
+        );
+        let outcome = run_scenario(yaml, dir.path()).await;
+        (outcome, lock(&BROKERS).remove(&name).unwrap())
+    }
+}
+
+#[tokio::test]
+async fn verdicts_and_counts_match_the_broker() {
+    let mut unmet_by_load = BTreeSet::new();
+    for seed in 0..KINDS * SEEDS_PER_KIND {
+        let script = Script::generate(seed);
+        let (outcome, broker) = script.run().await;
+        let (results, state) = (outcome.results.as_ref().unwrap(), lock(&broker.state));
+        let what = format!("{script:?}: {:?}", outcome.reasons);
+        match script.truth {
+            Truth::Passes => assert_eq!(exit(&outcome), Exit::Pass, "{what}"),
+            Truth::Violates(check) => {
+                let finding = results.findings.iter().find(|it| it.name == check).unwrap();
+                assert_eq!(finding.verdict, Verdict::Fail, "{what}");
+                let has_broken_path = matches!(check, "liveness" | "node-recovery");
+                assert!(
+                    !(has_broken_path && outcome.summary.contains("after the last heal: at baseline")),
+                    "{what}"
+                );
+                unmet_by_load.extend((state.dropped == 0).then_some(seed % KINDS));
+            }
+        }
+
+        let closed = state.closed.iter().filter(|user| **user <= script.users).count();
+        assert_eq!(
+            results.budgets[0].actual,
+            Measurement::count(closed as f64),
+            "disconnects of {what}"
+        );
+
+        let (loss, is_read) = (results.data_loss, script.features.read == Read::History);
+        assert_eq!(
+            loss.delivery_only,
+            if is_read { 0 } else { loss.acknowledged },
+            "{what}"
+        );
+        assert_eq!(
+            outcome.summary.contains("does not return the messages"),
+            script.features.read == Read::Nothing,
+            "{what}"
+        );
+        if script.bug == Bug::ForgetsHistory {
+            assert!(
+                state.erased > 0 && loss.lost == if is_read { state.erased } else { 0 },
+                "{loss:?}, {what}"
+            );
+            assert_eq!(outcome.summary.contains("delivery only"), !is_read, "{what}");
+        }
+
+        // A session tries a passive node only at its very first login.
+        let tries = state
+            .refused
+            .range(..=script.users)
+            .map(|(_, tries)| *tries as usize)
+            .max();
+        assert!(
+            tries <= Some(script.devices),
+            "{tries:?} logins at passive nodes, {what}"
+        );
+
+        if script.bug == Bug::None && !script.step.starts_with("crash") {
+            let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
+            // After a disconnect, messages wait for the logins, which the broker takes one at a time.
+            let logins = state.logins.iter().filter(|it| it.0 <= script.users).count() - script.users * script.devices;
+            let most = (LOGIN * logins as u32).as_secs_f64() * 1e3;
+            assert!(row.downtime_ms.value() <= Some(most), "{:?} of {what}", row.downtime_ms);
+        }
+    }
+    // Otherwise the load alone might have found these bugs.
+    assert!((3..=6).all(|kind| unmet_by_load.contains(&kind)), "{unmet_by_load:?}");
+}

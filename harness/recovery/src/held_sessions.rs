@@ -1,0 +1,50 @@
+//! The times at which a client fault kept a session from receiving. What waits for it then is no outage of the system.
+
+use std::{ops::Range, time::Duration};
+
+use firedrill_core::{
+    base::{LookupMap, Nanos},
+    history::{FaultScope, History, LOST_REASON_DISCONNECTED, SessionChange, SystemView},
+};
+
+use crate::{episode::start, sample::Sample};
+
+/// For each session, the intervals in which it was paused or disconnected on purpose.
+#[derive(Default)]
+pub(crate) struct HeldSessions(LookupMap<u64, Vec<Range<Nanos>>>);
+
+impl HeldSessions {
+    pub(crate) fn of(history: &History, system: &SystemView) -> Self {
+        // A session that is still not connected after the heal waits for the system.
+        let heal_after = |at: Nanos| {
+            let faults = history.faults_of(&system.name);
+            let begun = faults.filter(|it| it.effects.scope == FaultScope::Sessions && start(it) <= at);
+            begun.map(|it| it.ended().unwrap_or(history.ended)).max().unwrap_or(at)
+        };
+        let mut held = Self::default();
+        for event in &system.sessions {
+            let begins = match &event.change {
+                SessionChange::Paused => true,
+                SessionChange::Lost { reason } if reason == LOST_REASON_DISCONNECTED => true,
+                SessionChange::Resumed | SessionChange::Connected { .. } => false,
+                _ => continue,
+            };
+            if begins {
+                let intervals = held.0.entry(event.session).or_default();
+                intervals.push(event.at..heal_after(event.at));
+            } else if let Some(last) = held.0.get_mut(&event.session).and_then(|it| it.last_mut()) {
+                last.end = last.end.min(event.at);
+            }
+        }
+        held
+    }
+
+    /// Returns whether an acknowledged message waited for its held recipient, and was not yet slower than `limit` when the
+    /// recipient stopped receiving.
+    pub(crate) fn delayed(&self, delivery: &Sample<'_>, limit: Duration) -> bool {
+        let mut intervals = self.0.get(&delivery.session).into_iter().flatten();
+        delivery.waiting_since.get().is_some()
+            && intervals
+                .any(|it| (it.start.minus(limit)..it.end).contains(&delivery.intended) && delivery.done >= it.start)
+    }
+}

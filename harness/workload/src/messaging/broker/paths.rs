@@ -1,0 +1,197 @@
+//! Checks after the load that messages still pass along every path that the load used.
+//!
+//! The load alone does not show that. It may write nothing more to a quiet session, and users who have left a failed node
+//! do not return to it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use firedrill_core::{
+    base::lock,
+    history::{BrokenPath, Event, PathKind, PathsChecked},
+};
+use rand::seq::SliceRandom as _;
+
+use super::{
+    POLL_INTERVAL, Shared,
+    markers::{self, Limits, Path},
+    population::Inbox,
+};
+
+/// Beyond this many paths of one kind, a random sample is checked.
+const PATHS_MAX: usize = 5000;
+const BROKEN_LISTED_MAX: usize = 1000;
+/// Few markers are in flight, so that the check does not overload a slow system.
+const IN_FLIGHT_MAX: usize = 32;
+const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// The system chooses the member of a consumer group that gets a message. With this many markers for each member, a
+/// random choice misses a member once in 3,000 checks.
+const MARKERS_PER_MEMBER: usize = 8;
+
+/// Sends a marker to each connected session, from one of its senders.
+pub(super) async fn check_sessions(shared: &Arc<Shared>) {
+    let is_connected = |slot: &usize| shared.states[*slot].link().is_some();
+    // The drain reports the sessions that are not connected.
+    let path = |inbox: &Inbox| {
+        let recipients: BTreeSet<usize> = inbox.subscribers.iter().copied().filter(is_connected).collect();
+        let sender = inbox.senders.iter().copied().find(is_connected);
+        Some(Path::new(sender.unwrap_or(*recipients.first()?), recipients))
+    };
+    let paths = shared.population.used_inboxes().filter_map(|(_, inbox)| path(inbox));
+    let paths = sample(shared, paths.collect(), "inboxes");
+    check(shared, PathKind::ToSession, paths, 0).await;
+}
+
+/// Sends markers from each serving node to each: between the monitors, and between users who return to their first node.
+pub(super) async fn check_nodes(shared: &Arc<Shared>) {
+    let Some(balancer) = shared.client.balancer() else {
+        return;
+    };
+    let serving = balancer.serving();
+    let mut nodes = shared.nodes();
+    nodes.retain(|node| serving.contains(&balancer.names()[*node]));
+    if nodes.len() < 2 {
+        return;
+    }
+    let mut paths = sample(shared, paths_of_load(shared, &nodes), "paths between nodes");
+    let planned = paths.len();
+    let members = |path: &Path| {
+        let recipients = path.recipients().into_iter();
+        let members = recipients.flat_map(|slot| shared.population.members[slot].group.clone());
+        Vec::from_iter(members.chain([path.sender]))
+    };
+    let absent = send_home(shared, &nodes, paths.iter().flat_map(members).collect()).await;
+    paths.retain(|path| !members(path).iter().any(|slot| absent.contains(slot)));
+    let undecided = planned - paths.len();
+    let monitors = nodes.iter().map(|node| shared.population.monitors.start + node);
+    for sender in monitors.clone() {
+        let others = monitors.clone().filter(|recipient| *recipient != sender);
+        paths.extend(others.map(|recipient| Path::new(sender, [recipient].into())));
+    }
+    check(shared, PathKind::BetweenNodes, paths, undecided).await;
+}
+
+/// Returns one path for each kind of traffic that the load sent from one of `nodes` to one of them. Each topic is a kind
+/// of traffic, and so are the direct messages of each shard.
+fn paths_of_load(shared: &Shared, nodes: &[usize]) -> Vec<Path> {
+    let by_home = |slots: &[usize]| {
+        let mut chosen = BTreeMap::new();
+        for &slot in slots {
+            // A session that is still on its first node needs no login.
+            match shared.states[slot].home().filter(|home| nodes.contains(home)) {
+                Some(home) if shared.node_of(slot) == Some(home) => drop(chosen.insert(home, slot)),
+                Some(home) => drop(chosen.entry(home).or_insert(slot)),
+                None => {}
+            }
+        }
+        chosen
+    };
+    let (mut paths, mut covered) = (Vec::new(), BTreeSet::new());
+    for (index, inbox) in shared.population.used_inboxes() {
+        let traffic = (inbox.is_topic.then_some(index), shared.client.shard_of(&inbox.address));
+        let recipients = by_home(&inbox.subscribers);
+        for (from, sender) in by_home(&inbox.senders) {
+            let new = recipients
+                .iter()
+                .filter(|(to, _)| covered.insert((traffic.clone(), from, **to)));
+            let new: BTreeSet<usize> = new.map(|(_, slot)| *slot).collect();
+            if !new.is_empty() {
+                paths.push(Path::new(sender, new));
+            }
+        }
+    }
+    paths
+}
+
+/// Makes each of the sessions log in at its first node, if that is one of `nodes`. Returns those that could not.
+async fn send_home(shared: &Shared, nodes: &[usize], mut slots: BTreeSet<usize>) -> BTreeSet<usize> {
+    let is_away = |slot: &usize| {
+        let home = shared.states[*slot].home().filter(|home| nodes.contains(home));
+        home.is_some() && shared.node_of(*slot) != home
+    };
+    slots.retain(is_away);
+    for state in slots.iter().map(|slot| &shared.states[*slot]) {
+        *lock(&state.pinned_node) = state.home();
+        if state.link().is_some() {
+            state.log_in_again.notify_one();
+        }
+    }
+    let clock = shared.engine.clock;
+    let deadline = clock.now().plus(LOGIN_TIMEOUT);
+    while !slots.is_empty() && clock.now() < deadline {
+        clock.sleep(POLL_INTERVAL).await;
+        slots.retain(is_away);
+    }
+    slots
+}
+
+/// Returns up to [`PATHS_MAX`] of the `paths`, chosen by the seed, and warns if it leaves any out.
+fn sample(shared: &Shared, mut paths: Vec<Path>, what: &str) -> Vec<Path> {
+    if paths.len() > PATHS_MAX {
+        let count = paths.len();
+        shared.warn(format!(
+            "the check after the load covers a random sample of {PATHS_MAX} of the {count} {what}"
+        ));
+        paths.shuffle(&mut shared.engine.streams.stream(what));
+        paths.truncate(PATHS_MAX);
+    }
+    paths
+}
+
+/// Repeats a path to a consumer group, so that each member is likely to get a marker.
+fn for_each_member(shared: &Shared, path: Path) -> Vec<Path> {
+    let members = |slot: &usize| shared.population.members[*slot].group.len();
+    let members = path.recipients().iter().map(members).max().unwrap_or(1);
+    // If the system may lose messages, one lost marker does not show that a member is deaf.
+    if members == 1 || shared.sessions.allows_loss() {
+        return vec![path];
+    }
+    let copy = |_| Path::new(path.sender, path.recipients()).without_resends();
+    (0..members * MARKERS_PER_MEMBER).map(copy).collect()
+}
+
+/// Tests the paths and records the result. `undecided` paths have already been left out.
+async fn check(shared: &Arc<Shared>, kind: PathKind, paths: Vec<Path>, undecided: usize) {
+    let paths = Vec::from_iter(paths.into_iter().flat_map(|path| for_each_member(shared, path)));
+    let (engine, count) = (&shared.engine, paths.len());
+    let limits = Limits {
+        patience: markers::PATIENCE.max(3 * shared.timeout),
+        deadline: engine.clock.now().plus(CHECK_TIMEOUT),
+        in_flight: IN_FLIGHT_MAX,
+    };
+    let unfinished = markers::test_all(shared, paths, limits).await;
+    // While markers still arrive, the missing ones may only be slow.
+    let has_given_up = engine.clock.now().since(shared.markers.last_arrival()) >= limits.patience;
+    let failed = unfinished.iter().filter(|path| has_given_up && path.error.is_some());
+    let broken = failed.clone().flat_map(|path| describe(shared, path));
+    engine.recorder.record(Event::custom(PathsChecked {
+        system: engine.system.clone(),
+        at: engine.clock.now(),
+        kind,
+        working: (count - unfinished.len()) as u64,
+        undecided: (undecided + unfinished.len() - failed.count()) as u64,
+        broken: broken.take(BROKEN_LISTED_MAX).collect(),
+    }));
+}
+
+/// Describes each recipient that the markers of `path` did not reach.
+fn describe(shared: &Shared, path: &Path) -> Vec<BrokenPath> {
+    let population = &shared.population;
+    let node = |slot| shared.node_name(shared.node_of(slot)).map(str::to_owned);
+    let broken = |slot: usize| {
+        let (member, (user, device)) = (&population.members[slot], population.identity(slot));
+        BrokenPath {
+            inbox: population.inboxes[member.inbox].log.clone(),
+            user,
+            device,
+            from: node(path.sender),
+            to: node(slot).filter(|_| member.group.len() == 1),
+            error: path.error.clone().unwrap_or_default(),
+        }
+    };
+    path.recipients().into_iter().map(broken).collect()
+}
