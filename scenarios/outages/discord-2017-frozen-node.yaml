@@ -33,6 +33,7 @@ portable:
       steps:
         - &freeze { at: 0s, every: 29s, times: 2, freeze: leader_or_random, heal_after: 18s }
         - *herd
+    - { needs: [system.nodes=1], not_carried_over: [the herd; no other node could take it], steps: [*freeze] }
     - not_carried_over: [sessions; the load's own connections are reset]
       steps:
         - *freeze

@@ -1,6 +1,6 @@
 //! The times at which a client fault kept a session from receiving. What waits for it then is no outage of the system.
 
-use std::{ops::Range, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
@@ -9,7 +9,8 @@ use firedrill_core::{
 
 use crate::{episode::start, sample::Sample};
 
-/// For each session, the intervals in which it was paused or disconnected on purpose.
+/// For each recipient, the intervals in which it was paused or disconnected on purpose. A consumer group counts as held while
+/// any of its members is, because the system may have given the message to that member.
 #[derive(Default)]
 pub(crate) struct HeldSessions(LookupMap<u64, Vec<Range<Nanos>>>);
 
@@ -21,7 +22,8 @@ impl HeldSessions {
             let begun = faults.filter(|it| it.effects.scope == FaultScope::Sessions && start(it) <= at);
             begun.map(|it| it.ended().unwrap_or(history.ended)).max().unwrap_or(at)
         };
-        let mut held = Self::default();
+        // The recipient and the intervals of each session.
+        let mut sessions = BTreeMap::<u64, (u64, Vec<Range<Nanos>>)>::new();
         for event in &system.sessions {
             let begins = match &event.change {
                 SessionChange::Paused => true,
@@ -30,11 +32,16 @@ impl HeldSessions {
                 _ => continue,
             };
             if begins {
-                let intervals = held.0.entry(event.session).or_default();
+                let new = || (system.recipient_session(event), Vec::new());
+                let (_, intervals) = sessions.entry(event.session).or_insert_with(new);
                 intervals.push(event.at..heal_after(event.at));
-            } else if let Some(last) = held.0.get_mut(&event.session).and_then(|it| it.last_mut()) {
+            } else if let Some(last) = sessions.get_mut(&event.session).and_then(|it| it.1.last_mut()) {
                 last.end = last.end.min(event.at);
             }
+        }
+        let mut held = Self::default();
+        for (recipient, intervals) in sessions.into_values() {
+            held.0.entry(recipient).or_default().extend(intervals);
         }
         held
     }

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use crate::{
     readings::{Key, Readings, TIME_TO_IMPACT, Unit, WRITES_LOST},
+    scorecard::LOSS_FACTOR,
     spread::{aligned, json_number},
 };
 
@@ -75,7 +76,7 @@ pub struct MetricComparison {
     pub tolerance: f64,
     /// The verdict.
     pub change: Change,
-    /// Reason for an inconclusive verdict; otherwise empty.
+    /// Reason for a verdict that does not follow from the interval; otherwise empty.
     pub why: String,
     /// Number of readings in A and in B that were excluded because they had too few operations.
     pub unresolved: (usize, usize),
@@ -149,18 +150,23 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         _ => (Change::Worse, Change::Better),
     };
     // The ranks would overlook one such run among many.
-    let is_grave = |value: &f64| value.is_infinite() || (key.metric() == WRITES_LOST && *value > 0.0);
-    let has_new_failure = !in_a.is_empty() && in_b.iter().any(is_grave) && !in_a.iter().any(is_grave);
+    let worst_runs = in_a.last().zip(in_b.last()).filter(|(a, b)| {
+        (a.is_finite() && b.is_infinite()) || (key.metric() == WRITES_LOST && **b > **a * f64::from(LOSS_FACTOR))
+    });
     let change = match found.zip(interval) {
-        _ if has_new_failure => larger,
+        _ if worst_runs.is_some() => larger,
         Some((shift, interval)) if interval.low > 0.0 && shift.estimate > bound => larger,
         Some((shift, interval)) if interval.high < 0.0 && -shift.estimate > bound => smaller,
         Some((_, interval)) if interval.high.max(-interval.low) <= tolerance && !is_imprecise => Change::Noise,
         Some(_) => Change::Undecided,
         None => Change::Inconclusive,
     };
+    let describe = |(a, b): (&f64, &f64)| {
+        let [a, b] = [a, b].map(|it| key.unit().human(*it));
+        format!("the highest `{}` of one run is {a} in A, and {b} in B", key.label())
+    };
     let why = match runs_needed(confidence) {
-        _ if change != Change::Inconclusive => String::new(),
+        _ if change != Change::Inconclusive => worst_runs.map(describe).unwrap_or_default(),
         _ if reading_count(a, key).min(reading_count(b, key)) == 0 => {
             format!(
                 "only one side has `{}`; choose other metrics with --metric",
@@ -298,9 +304,12 @@ impl Comparison {
             self.confidence_each * 100.0,
             CONFIDENCE_ALL * 100.0
         ));
-        let reasons: std::collections::BTreeSet<&str> = self.metrics.iter().map(|metric| metric.why.as_str()).collect();
-        for why in reasons.into_iter().filter(|why| !why.is_empty()) {
-            out.push_str(&format!("  inconclusive: {why}\n"));
+        let reasons = self
+            .metrics
+            .iter()
+            .map(|metric| (metric.change.as_str(), metric.why.as_str()));
+        for (change, why) in std::collections::BTreeSet::from_iter(reasons.filter(|(_, why)| !why.is_empty())) {
+            out.push_str(&format!("  {change}: {why}\n"));
         }
         for note in &self.notes {
             out.push_str(&format!("  {note}\n"));
@@ -450,6 +459,11 @@ mod tests {
             })
         };
         assert!(compare(&losing(0, 0), &losing(1, 0), &[]).is_worse());
+        let table = compare(&losing(1, 0), &losing(60, 0), &[]).table();
+        assert!(
+            table.contains("worse: the highest `writes lost` of one run is 1 in A, and 60 in B"),
+            "{table}"
+        );
         assert!(compare(&losing(5, 5), &losing(50, 50), &[]).is_worse());
         assert!(!compare(&losing(5, 5), &losing(5, 5), &[]).is_worse());
         let mut once_never = runs(|_, _| {});

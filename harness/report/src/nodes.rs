@@ -37,7 +37,7 @@ fn state(result: &NodeResult<'_>) -> String {
     match result.state {
         NodeState::Serving => "serving".to_owned(),
         NodeState::Broken => format!("BROKEN: failed {errors} of its last {sent} attempts and health checks ({error})"),
-        NodeState::Degraded => "DEGRADED: some messages no longer pass between it and another node".to_owned(),
+        NodeState::Degraded => "DEGRADED: it loses some messages".to_owned(),
         NodeState::Replaced if errors == 0 => "replaced by another node".to_owned(),
         NodeState::Replaced => format!("replaced by another node ({error})"),
         NodeState::NotServing if errors == 0 => "takes no load".to_owned(),

@@ -38,9 +38,9 @@ pub struct FaultDistribution {
     label: &'static str,
     /// The values in fault order, in milliseconds. Null if the system did not recover within the run.
     pub values_ms: Vec<Option<f64>>,
-    /// The error bound of each value.
+    /// How far the lower and the upper limit of each value are from it. The first is negative.
     #[serde(skip)]
-    bounds_ms: Vec<f64>,
+    errors_ms: Vec<[f64; 2]>,
     /// Number of faults without a measurement, because they met no traffic or too little.
     pub unmeasured: usize,
 }
@@ -82,15 +82,15 @@ impl FaultDistribution {
 
     /// Returns the minimum, median, p95 and maximum. Each bound covers that quantile of any values within their bounds.
     pub(crate) fn stats(&self) -> [(&'static str, Measurement); 4] {
-        let shifted = |sign: f64| {
-            let values = self.values_ms.iter().zip(&self.bounds_ms);
-            let values = values.map(|(value, bound)| value.map(|ms| ms + sign * bound));
+        let shifted = |side: usize| {
+            let values = self.values_ms.iter().zip(&self.errors_ms);
+            let values = values.map(|(value, errors)| value.map(|ms| ms + errors[side]));
             Self {
                 values_ms: values.collect(),
                 ..self.clone()
             }
         };
-        let (lower, upper) = (shifted(-1.0), shifted(1.0));
+        let (lower, upper) = (shifted(0), shifted(1));
         [("min", 0.0), ("median", 0.5), ("p95", 0.95), ("max", 1.0)].map(|(name, fraction)| {
             let [Some(low), Some(value), Some(high)] = [&lower, self, &upper].map(|it| it.quantile_ms(fraction)) else {
                 return (name, Measurement::Never);
@@ -127,11 +127,11 @@ pub(crate) fn repeated<'a>(history: &'a History, rows: impl Iterator<Item = &'a 
         let (system, kind, class, rows) = ((*system).to_owned(), (*kind).to_owned(), *class, rows.clone());
         METRICS.map(move |(label, metric, read)| {
             let value_of = |row: &&Row| match read(row) {
-                Measurement::Value { value, below, above } => Some((Some(value), below.max(above))),
-                Measurement::Never => Some((None, 0.0)),
+                Measurement::Value { value, below, above } => Some((Some(value), [-below, above])),
+                Measurement::Never => Some((None, [0.0; 2])),
                 Measurement::None | Measurement::Unresolved => None,
             };
-            let (values_ms, bounds_ms): (Vec<_>, Vec<_>) = rows.iter().filter_map(value_of).unzip();
+            let (values_ms, errors_ms): (Vec<_>, Vec<_>) = rows.iter().filter_map(value_of).unzip();
             FaultDistribution {
                 kind: kind.clone(),
                 system: system.clone(),
@@ -140,7 +140,7 @@ pub(crate) fn repeated<'a>(history: &'a History, rows: impl Iterator<Item = &'a 
                 label,
                 unmeasured: rows.len() - values_ms.len(),
                 values_ms,
-                bounds_ms,
+                errors_ms,
             }
         })
     };
@@ -163,7 +163,7 @@ mod tests {
             metric: "time_to_first_success_ms",
             label: "time_to_first_success",
             unmeasured: 0,
-            bounds_ms: vec![2.0, 0.0, 15.0],
+            errors_ms: vec![[-2.0, 2.0], [0.0; 2], [-4.0, 15.0]],
             values_ms,
         }
     }
@@ -179,7 +179,7 @@ mod tests {
         // The smallest value may be as high as 25 ms, which would make it the median.
         assert_eq!(
             three.format_stats(),
-            "min 10 ms [0, 22]  median 20 ms [18, 25]  p95 never  max never"
+            "min 10 ms [6, 22]  median 20 ms [18, 25]  p95 never  max never"
         );
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The amount of a loss varies between runs, so only a larger increase counts.
-const LOSS_FACTOR: u64 = 10;
+pub(crate) const LOSS_FACTOR: u32 = 10;
 const COLUMNS: [&str; 6] = [
     "outage",
     "verdict",
@@ -281,7 +281,7 @@ impl OutageComparison {
         let change = match (a.verdict, b.verdict) {
             (before, Fail) if before != Fail => OutageChange::Worse,
             _ if !b_failures.is_subset(&a_failures) => OutageChange::Worse,
-            _ if b.lost() > Some(a.lost().unwrap_or(0).saturating_mul(LOSS_FACTOR)) => OutageChange::Worse,
+            _ if b.lost() > Some(a.lost().unwrap_or(0).saturating_mul(LOSS_FACTOR.into())) => OutageChange::Worse,
             (NotApplicable, NotApplicable) => OutageChange::Same,
             _ if b_loses.is_none() && a_loses.is_some() => OutageChange::Unknown,
             (Fail, Pass) => OutageChange::Better,

@@ -3,10 +3,12 @@
 //!
 //! The affected set follows from each fault's declared scope. A node that dies or freezes affects the operations that are
 //! sent to it, the sessions that use it, the shards that it leads and those that lose their majority. A client link affects
-//! the clients at its end, and a client fault the sessions that it selects. Any other fault affects the whole system. For the
-//! remaining clients, only losses above the rate before the first fault count.
+//! the clients at its end, and a client fault the sessions that it selects. Any other fault affects the whole system. They
+//! are affected from the fault's request to the end of the run. For the remaining clients,
+//! only losses above the rate before the first fault count.
 
 use std::{
+    borrow::Borrow,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     time::Duration,
@@ -28,36 +30,67 @@ const LEADER_REPORT_MAX_AGE: Duration = Duration::from_secs(5);
 /// A report that was sent before a fault can arrive this long after it.
 const REPORT_IN_FLIGHT: Duration = Duration::from_millis(100);
 
+const NEVER: Nanos = Nanos(u64::MAX);
+
 pub(crate) struct BlastRadius;
+
+/// For each affected key, when the first fault that affected it was requested.
+struct Since<K>(BTreeMap<K, Nanos>);
+
+impl<K> Default for Since<K> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Ord> Since<K> {
+    fn add(&mut self, keys: impl IntoIterator<Item = K>, at: Nanos) {
+        for key in keys {
+            let since = self.0.entry(key).or_insert(at);
+            *since = at.min(*since);
+        }
+    }
+
+    fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Nanos
+    where
+        K: Borrow<Q>,
+    {
+        self.0.get(key).copied().unwrap_or(NEVER)
+    }
+}
 
 /// The shards and clients affected by a system's faults.
 #[derive(Default)]
-struct Affected {
-    /// Shards, named as in an operation's `needs`.
-    shards: BTreeSet<String>,
+struct Affected<'a> {
+    /// The first fault that affected all clients.
+    all: Option<&'a FaultWindow>,
+    /// Shards, named as in an operation's `needs`. The empty name stands for an unknown shard, which may be any.
+    shards: Since<String>,
     /// Client groups, such as `zone:europe`.
-    clients: BTreeSet<String>,
-    nodes: BTreeSet<String>,
+    clients: Since<String>,
+    nodes: Since<String>,
     /// The sessions that used one of the `nodes` during its fault, and those that a client fault selected.
-    sessions: BTreeSet<u64>,
+    sessions: Since<u64>,
+    /// The same sessions as recipients. A consumer group is affected if any of its members is.
+    recipients: Since<u64>,
     has_client_fault: bool,
 }
 
-impl Affected {
-    /// Returns the client group of a session, or `None` if a fault targeted the session or the shard.
-    fn bystander<'a>(&self, system: &'a SystemView, session: u64, shard: &str) -> Option<&'a str> {
-        let mut groups = system.session_groups.get(&session).into_iter().flatten();
-        let is_targeted = (shard.is_empty() && !self.shards.is_empty())
-            || self.shards.contains(shard)
-            || self.sessions.contains(&session)
-            || groups.clone().any(|it| self.clients.contains(it));
-        (!is_targeted).then(|| groups.next().map_or("", String::as_str))
+impl Affected<'_> {
+    /// Returns since when a fault has affected the shard or one of the session's client groups.
+    fn since(&self, system: &SystemView, session: u64, shard: &str) -> Nanos {
+        let groups = system.session_groups.get(&session).into_iter().flatten();
+        let times = groups.map(|it| self.clients.get(it)).chain(self.all.map(requested_at));
+        times.fold(self.shards.get(shard), Nanos::min)
     }
 
-    /// Returns whether a fault targeted every recipient of a message. A system may refuse to queue more for them.
-    fn has_all_recipients(&self, system: &SystemView, item: &Item<'_>) -> bool {
-        let mut devices = item.recipients.iter().flat_map(|user| system.devices_of(*user));
-        !item.recipients.is_empty() && devices.all(|it| self.sessions.contains(&it.session))
+    /// Returns since when faults have affected every recipient of a message. A system may refuse to queue more for them.
+    fn all_recipients_since(&self, system: &SystemView, item: &Item<'_>) -> Nanos {
+        let devices = item.recipients.iter().flat_map(|user| system.devices_of(*user));
+        devices
+            .map(|it| self.recipients.get(&it.session))
+            .max()
+            .unwrap_or(NEVER)
     }
 }
 
@@ -69,12 +102,27 @@ struct Traffic<'a> {
     clients: &'a str,
 }
 
-/// An operation or a delivery that no fault targeted.
-struct Bystander<'a> {
+impl<'a> Traffic<'a> {
+    fn new(system: &'a SystemView, is_delivery: bool, session: u64, shard: &'a str) -> Self {
+        let group = system.session_groups.get(&session).and_then(BTreeSet::first);
+        Self {
+            is_delivery,
+            shard,
+            clients: group.map_or("", String::as_str),
+        }
+    }
+}
+
+/// An operation or a delivery.
+struct Work<'a> {
     traffic: Traffic<'a>,
     operation: u64,
     intended: Nanos,
+    /// When it succeeded or was lost.
+    decided: Nanos,
     is_lost: bool,
+    /// When the first fault that targeted it was requested.
+    targeted_since: Nanos,
 }
 
 /// Operation counts for one shard and client group.
@@ -84,6 +132,9 @@ struct LossCounts {
     before: (u64, u64),
     /// Total and lost operations since the first fault.
     since: (u64, u64),
+    /// The operations of the first moments of a later fault that targeted them. They count as not lost, as the settle phase
+    /// would have without that fault. Otherwise a few losses would be a large share of a short time between two faults.
+    padding: u64,
     /// The time and id of the first operation lost since the first fault.
     first: Option<(Nanos, u64)>,
 }
@@ -111,14 +162,14 @@ impl Checker for BlastRadius {
             tally.if_not_exercised("no fault took effect after the steady state was reached");
             return;
         };
-        let affected = match affected(history, system) {
-            Ok(affected) => affected,
-            Err(fault) => {
-                tally.if_not_exercised(&format!("fault {} affected all clients", fault.id));
-                return;
-            }
-        };
-        tally.if_not_exercised("every shard or session with enough operations was affected by a fault");
+        let affected = affected(history, system);
+        tally.if_not_exercised(&match affected.all {
+            Some(fault) => format!("fault {} affected all clients", fault.id),
+            None => "every shard or session with enough operations was affected by a fault".to_owned(),
+        });
+        if affected.all.is_some_and(|fault| requested_at(fault) <= first_fault) {
+            return;
+        }
         let mut bystanders: BTreeMap<Traffic<'_>, LossCounts> = BTreeMap::new();
         let load = steady..history.load_end();
         let deliveries = affected
@@ -126,6 +177,11 @@ impl Checker for BlastRadius {
             .then(|| deliveries(history, system, &affected, load.clone()));
         for it in operations(system, &affected, load).chain(deliveries.into_iter().flatten()) {
             let counts = bystanders.entry(it.traffic).or_default();
+            if it.decided >= it.targeted_since {
+                let is_early = it.intended < it.targeted_since.plus(2 * history.stable_for());
+                counts.padding += u64::from(it.targeted_since > first_fault && is_early);
+                continue;
+            }
             let count = if it.intended < first_fault {
                 &mut counts.before
             } else {
@@ -178,58 +234,65 @@ impl Checker for BlastRadius {
     }
 }
 
-/// Returns the users' operations that no fault targeted.
+/// Returns the users' operations.
 fn operations<'a>(
     system: &'a SystemView,
-    affected: &'a Affected,
+    affected: &'a Affected<'a>,
     load: Range<Nanos>,
-) -> impl Iterator<Item = Bystander<'a>> {
-    system.operations_in(load).filter(is_by_user).filter_map(move |it| {
-        let clients = affected.bystander(system, it.session, it.shard)?;
+) -> impl Iterator<Item = Work<'a>> {
+    system.operations_in(load).filter(is_by_user).map(move |it| {
         let is_lost = it.outcome != Outcome::Ok;
-        let is_to_targets = || {
-            system
-                .item(it.id)
-                .is_some_and(|item| affected.has_all_recipients(system, &item))
-        };
-        let is_targeted = it.node.is_some_and(|node| affected.nodes.contains(node.as_str()))
-            || (is_lost && affected.has_client_fault && is_to_targets());
-        (!is_targeted).then_some(Bystander {
-            traffic: Traffic {
-                is_delivery: false,
-                shard: it.shard,
-                clients,
-            },
+        let item = (is_lost && affected.has_client_fault)
+            .then(|| system.item(it.id))
+            .flatten();
+        let times = [
+            Some(affected.sessions.get(&it.session)),
+            it.node.map(|node| affected.nodes.get(node.as_str())),
+            item.map(|item| affected.all_recipients_since(system, &item)),
+        ];
+        Work {
+            traffic: Traffic::new(system, false, it.session, it.shard),
             operation: it.id,
             intended: it.intended,
+            decided: it.done,
             is_lost,
-        })
+            targeted_since: times
+                .into_iter()
+                .flatten()
+                .fold(affected.since(system, it.session, it.shard), Nanos::min),
+        }
     })
 }
 
-/// Returns the deliveries between sessions that no fault targeted. A slow consumer can hold them up while every send is
-/// acknowledged, so a delivery counts as lost once it is later than the load's timeout.
+/// Returns the deliveries of acknowledged messages. A slow consumer can hold them up while every send is acknowledged, so a
+/// delivery counts as lost once it is later than the load's timeout.
+///
+/// Only client faults are judged by deliveries. A node may lead a subscription without reporting that, so the deliveries that
+/// its fault targets are not known.
 fn deliveries<'a>(
     history: &History,
     system: &'a SystemView,
-    affected: &'a Affected,
+    affected: &'a Affected<'a>,
     load: Range<Nanos>,
-) -> impl Iterator<Item = Bystander<'a>> + use<'a> {
+) -> impl Iterator<Item = Work<'a>> + use<'a> {
     let loads = history.plan().loads.iter().filter(|it| it.system == system.name);
     let timeout = Duration::from_millis(loads.map(|it| it.timeout_ms).max().unwrap_or_default());
+    let first_node_fault = affected.nodes.0.values().copied().fold(NEVER, Nanos::min);
     system.deliveries_in(load).filter_map(move |it| {
-        let (item, acked) = (it.item, it.item.acked?);
-        affected.bystander(system, item.session, item.shard)?;
-        let clients = affected.bystander(system, it.session, item.shard)?;
-        Some(Bystander {
-            traffic: Traffic {
-                is_delivery: true,
-                shard: item.shard,
-                clients,
-            },
+        let (item, due) = (it.item, it.item.acked?.plus(timeout));
+        let times = [
+            affected.sessions.get(&item.session),
+            affected.since(system, item.session, item.shard),
+            affected.recipients.get(&it.session),
+            affected.since(system, it.session, item.shard),
+        ];
+        Some(Work {
+            traffic: Traffic::new(system, true, it.session, item.shard),
             operation: item.operation,
             intended: item.intended,
-            is_lost: it.delivered.is_none_or(|at| at.since(acked) > timeout),
+            decided: it.delivered.map_or(due, |at| at.min(due)),
+            is_lost: it.delivered.is_none_or(|at| at > due),
+            targeted_since: times.into_iter().fold(first_node_fault, Nanos::min),
         })
     })
 }
@@ -240,7 +303,7 @@ impl LossCounts {
         let (all, lost) = self.since;
         let (all_before, lost_before) = self.before;
         let baseline_loss = (all * lost_before).checked_div(all_before).unwrap_or(0);
-        lost > baseline_loss + all * tolerance_percent / 100
+        lost > baseline_loss + (all + self.padding) * tolerance_percent / 100
     }
 }
 
@@ -250,36 +313,48 @@ fn is_by_user(it: &LogicalOp<'_>) -> bool {
     it.class.is_load(it.session) && !it.probe && it.outcome != Outcome::Shed
 }
 
-/// Returns the shards and clients affected by the faults, or `Err` with a fault that affected all clients.
-fn affected<'a>(history: &'a History, system: &'a SystemView) -> Result<Affected, &'a FaultWindow> {
-    let (mut affected, mut node_faults) = (Affected::default(), Vec::new());
+/// Returns the shards and clients affected by the faults.
+fn affected<'a>(history: &'a History, system: &'a SystemView) -> Affected<'a> {
+    let (mut affected, mut node_faults, mut client_faults) = (Affected::default(), Vec::new(), Vec::new());
     let faults = history.faults_of(&system.name);
     for fault in faults.filter(|fault| fault.outcome != FaultOutcome::Skipped) {
+        let (at, mut shards) = (requested_at(fault), fault.shards.clone());
         match &fault.effects.scope {
             FaultScope::Nodes if fault.targets.iter().all(|it| holds_replicas(system, it)) => {
-                affected.shards.extend(led_shards(system, fault));
-                affected.shards.extend(without_majority(history, system, fault));
-                affected.nodes.extend(fault.targets.iter().cloned());
+                shards.extend(led_shards(system, fault).chain(without_majority(history, system, fault)));
+                affected.nodes.add(fault.targets.iter().cloned(), at);
                 node_faults.push(fault);
             }
-            FaultScope::Sessions => affected.has_client_fault = true,
-            FaultScope::Clients(groups) => affected.clients.extend(groups.iter().cloned()),
-            FaultScope::Nodes | FaultScope::System => return Err(fault),
+            FaultScope::Sessions => client_faults.push(at),
+            FaultScope::Clients(groups) => affected.clients.add(groups.iter().cloned(), at),
+            FaultScope::Nodes | FaultScope::System => {
+                affected.all = affected
+                    .all
+                    .into_iter()
+                    .chain([fault])
+                    .min_by_key(|it| requested_at(it));
+            }
         }
-        affected.shards.extend(fault.shards.iter().cloned());
+        let unknown = (!shards.is_empty()).then(String::new);
+        affected.shards.add(shards.into_iter().chain(unknown), at);
     }
+    affected.has_client_fault = !client_faults.is_empty();
     // Sessions also log in again after the load, which is no fault.
-    let selected = system
-        .sessions
-        .iter()
-        .filter(|it| it.at < history.load_end() && it.change.is_requested());
-    affected.sessions.extend(selected.map(|it| it.session));
-    affected.sessions.extend(sessions_on_targets(system, &node_faults));
-    Ok(affected)
+    let during_load = system.sessions.iter().filter(|it| it.at < history.load_end());
+    for update in during_load.filter(|it| it.change.is_requested()) {
+        let requested = client_faults.iter().copied().filter(|at| *at <= update.at).max();
+        affected.sessions.add([update.session], requested.unwrap_or(update.at));
+    }
+    add_sessions_on_targets(system, &node_faults, &mut affected.sessions);
+    for update in &system.sessions {
+        let since = affected.sessions.get(&update.session);
+        affected.recipients.add([system.recipient_session(update)], since);
+    }
+    affected
 }
 
-/// Returns the sessions that were connected to a target of one of the `faults` during that fault, or tried to be.
-fn sessions_on_targets(system: &SystemView, faults: &[&FaultWindow]) -> BTreeSet<u64> {
+/// Adds the sessions that were connected to a target of one of the `faults` during that fault, or tried to be.
+fn add_sessions_on_targets(system: &SystemView, faults: &[&FaultWindow], sessions: &mut Since<u64>) {
     let has_logins = system
         .attempt_counts()
         .any(|(it, _)| it.class == Class::LogIn && it.node.is_some());
@@ -289,21 +364,22 @@ fn sessions_on_targets(system: &SystemView, faults: &[&FaultWindow]) -> BTreeSet
         .filter(|it| it.class == Class::LogIn);
     let mut logins = Vec::from_iter(logins.filter_map(|it| Some((it.session, it.sent, it.labels.node.as_deref()?))));
     logins.sort_unstable();
-    let mut found = BTreeSet::new();
     for (index, &(session, from, node)) in logins.iter().enumerate() {
         // A session stays with a node until its next login.
         let until = logins
             .get(index + 1)
             .filter(|next| next.0 == session)
-            .map(|next| next.1);
-        let overlaps = |fault: &&FaultWindow| {
-            fault.targets.iter().any(|it| it == node)
-                && fault.ended().is_none_or(|ended| from <= ended)
-                && until.is_none_or(|until| Some(until) >= fault.requested)
-        };
-        found.extend(faults.iter().any(overlaps).then_some(session));
+            .map_or(NEVER, |next| next.1);
+        for fault in faults.iter().filter(|fault| fault.targets.iter().any(|it| it == node)) {
+            if from <= fault.ended().unwrap_or(NEVER) && until >= requested_at(fault) {
+                sessions.add([session], requested_at(fault));
+            }
+        }
     }
-    found
+}
+
+fn requested_at(fault: &FaultWindow) -> Nanos {
+    fault.requested.or(fault.effective).unwrap_or_default()
 }
 
 /// Returns whether a node ever reported holding a replica. Other processes, such as gateways, route to all shards.

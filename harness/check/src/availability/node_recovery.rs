@@ -36,6 +36,7 @@ impl Checker for NodeRecovery {
         let results = node_results(history, system);
         if results.iter().any(|it| it.state != NodeState::NotChecked) {
             paths::check(history, system, PathKind::BetweenNodes, tally);
+            paths::check(history, system, PathKind::IntoStorage, tally);
         }
         let none_serving = results.iter().all(|it| it.state != NodeState::Serving);
         let mut planned = history.plan().systems.iter();

@@ -28,6 +28,7 @@ pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tall
             let (inbox, error) = (&path.inbox, &path.error);
             let recipient = match (kind, &path.to) {
                 (PathKind::BetweenNodes, Some(node)) => format!("its subscribers on {node}"),
+                (PathKind::IntoStorage, _) => "its stored history".to_owned(),
                 _ => describe::device(path.user, path.device) + &on(&path.to),
             };
             format!(

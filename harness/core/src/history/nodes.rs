@@ -27,7 +27,7 @@ pub enum NodeState {
     /// It failed after the last heal, although it served before the first fault, or joined nodes that did.
     Broken,
     /// It passed its health checks after the last heal, but some of the load's traffic no longer passes between it and
-    /// another node.
+    /// another node, or is no longer stored.
     Degraded,
     /// It was the only serving node and another took over, as when a primary is demoted.
     Replaced,
@@ -289,9 +289,10 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             (_, state) => state,
         };
     }
-    let paths = system.paths_checked(PathKind::BetweenNodes);
+    let paths = [PathKind::BetweenNodes, PathKind::IntoStorage].map(|kind| system.paths_checked(kind));
     for node in paths
         .iter()
+        .flatten()
         .flat_map(|it| &it.broken)
         .flat_map(|it| suspects(history, system, it))
     {

@@ -13,6 +13,8 @@ pub enum PathKind {
     ToSession,
     /// From each node to each node, for each kind of traffic that the load sent between them.
     BetweenNodes,
+    /// From the senders of those markers into the history that the system stores for each inbox.
+    IntoStorage,
 }
 
 /// Markers were sent along paths after the load had ended. A path is one sender and one inbox.
@@ -37,9 +39,9 @@ pub struct PathsChecked {
 pub struct BrokenPath {
     /// The inbox, such as `inbox:u7` or `inbox:t1`.
     pub inbox: String,
-    /// The recipient's account.
+    /// The recipient's account, or the sender's for [`PathKind::IntoStorage`].
     pub user: u64,
-    /// The recipient's device.
+    /// Its device.
     pub device: u32,
     /// The sender's node. `None` if the client chooses the nodes.
     pub from: Option<String>,

@@ -186,6 +186,14 @@ impl SystemView {
         self.guarantee.is_some() && !self.devices.is_empty()
     }
 
+    /// Returns the session under which the deliveries to the device of `update` are counted. The members of a consumer group
+    /// are one device, so they share it.
+    #[must_use]
+    pub fn recipient_session(&self, update: &SessionUpdate) -> u64 {
+        let device = self.devices_of(update.user).find(|it| it.device == update.device);
+        device.map_or(update.session, |it| it.session)
+    }
+
     /// Returns the number of attempts and arrivals.
     #[must_use]
     pub fn len(&self) -> u64 {

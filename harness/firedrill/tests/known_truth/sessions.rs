@@ -84,6 +84,14 @@ enum Bug {
     WaitsForSlowConsumer,
     /// Some sends fail after the message has reached only some subscribers.
     FailsDuringFanOut,
+    /// After a crash, this node acknowledges and delivers messages, but does not store them.
+    StopsStoring(usize),
+    /// After a crash, this node drops every tenth message that it acknowledges.
+    DropsSome(usize),
+    /// After a crash, this node drops the messages that are as large as the load's.
+    DropsLarge(usize),
+    /// This user can send nothing after logging in again.
+    MuteAfterLogin(usize),
 }
 
 /// What a broker can do besides delivering.
@@ -150,6 +158,8 @@ struct State {
     history: BTreeMap<String, Vec<Vec<u8>>>,
     /// The acknowledged messages of the load that were erased from `history`.
     erased: u64,
+    /// Counts the sends for [`Bug::DropsSome`].
+    sent_after_crash: u64,
     /// The inboxes that the load has written to.
     used: BTreeSet<String>,
     /// The logins that a passive node refused, by user.
@@ -282,7 +292,13 @@ impl SessionClient for Broker {
             .ok_or(CallFailure::refused("closed"))?;
         let (is_load, has_crashed, has_slow_consumer) =
             (is_load(&put.body), state.has_crashed, state.has_slow_consumer());
-        if has_slow_consumer && self.has(Bug::RefusesForSlowConsumer) {
+        let has_logged_in_again = state
+            .mailboxes
+            .iter()
+            .any(|((user, _), it)| *user == sender && it.logins > 1);
+        if (has_slow_consumer && self.has(Bug::RefusesForSlowConsumer))
+            || (has_logged_in_again && self.has(Bug::MuteAfterLogin(number(&sender))))
+        {
             return Err(CallFailure::refused("blocked"));
         }
         let is_sampled = is_load && put.item.is_multiple_of(10);
@@ -294,7 +310,13 @@ impl SessionClient for Broker {
         let is_topic = put.log.starts_with('t');
         let is_used_inbox = !is_topic && state.used.contains(&put.log);
         let fails = is_sampled && is_topic && !state.down.is_empty() && self.has(Bug::FailsDuringFanOut);
-        if !fails {
+        if has_crashed && self.has(Bug::DropsSome(from)) {
+            state.sent_after_crash += 1;
+        }
+        let is_skipped = has_crashed
+            && ((self.has(Bug::DropsSome(from)) && state.sent_after_crash.is_multiple_of(10))
+                || (self.has(Bug::DropsLarge(from)) && put.body.len() > 100));
+        if !(fails || (has_crashed && self.has(Bug::StopsStoring(from)))) {
             state
                 .history
                 .entry(put.log.clone())
@@ -317,6 +339,7 @@ impl SessionClient for Broker {
                 continue;
             }
             let is_dropped = match mailbox.link {
+                _ if is_skipped => true,
                 _ if mailbox.logins > 1 && self.has(Bug::DeafAfterLogin(number(user))) => true,
                 Some((_, to)) if has_crashed && self.has(Bug::LosesDirection([from, to])) => true,
                 Some((_, to)) if has_crashed && is_topic && self.has(Bug::LosesTopics(to)) => true,

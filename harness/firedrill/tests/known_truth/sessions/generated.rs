@@ -6,7 +6,7 @@ use super::*;
 
 const SEEDS_PER_KIND: u64 = 4;
 /// Each kind of run is one fault, and one bug that it brings out or none.
-const KINDS: u64 = 13;
+const KINDS: u64 = 19;
 
 /// What must follow from a run's bug.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -22,6 +22,9 @@ struct Script {
     users: usize,
     devices: usize,
     topics: usize,
+    has_groups: bool,
+    /// A step after the first one has been healed.
+    later_step: Option<&'static str>,
     allows_loss: bool,
     features: Features,
     step: String,
@@ -42,6 +45,8 @@ impl Script {
             devices: rng.random_range(1..3),
             // With three topics, all subscribers of a topic would be on one node.
             topics: [0, 2, 4][rng.random_range(0..3)],
+            has_groups: false,
+            later_step: None,
             allows_loss: rng.random(),
             features: Features {
                 passive_nodes: 0,
@@ -96,6 +101,34 @@ impl Script {
                 let bug = [Bug::RefusesForSlowConsumer, Bug::WaitsForSlowConsumer][usize::from(seed % KINDS == 10)];
                 (bug, Violates("blast-radius"))
             }
+            13 => {
+                (script.allows_loss, script.features.read) = (false, Read::History);
+                (Bug::StopsStoring(node), Violates("node-recovery"))
+            }
+            14 => {
+                script.allows_loss = false;
+                (Bug::DropsSome(node), Violates("node-recovery"))
+            }
+            15 => (Bug::DropsLarge(node), Violates("node-recovery")),
+            16 => {
+                (script.devices, script.topics) = (1, script.topics.max(2));
+                RESTART.clone_into(&mut script.step);
+                (
+                    Bug::MuteAfterLogin(rng.random_range(1..=script.users)),
+                    Violates("liveness"),
+                )
+            }
+            17 => {
+                // A later fault excuses nothing that happened before it.
+                script.step = hold("pause_clients");
+                script.later_step = Some(if rng.random() { RESTART } else { CRASH });
+                (Bug::RefusesForSlowConsumer, Violates("blast-radius"))
+            }
+            18 => {
+                (script.users, script.devices, script.topics, script.has_groups) = (8, 3, 2, true);
+                script.step = format!("pause_clients: {{ share: 0.15 }}, heal_after: {lasts_ms}ms");
+                (Bug::None, Passes)
+            }
             kind => {
                 (script.topics, script.allows_loss) = (script.topics.max(2), false);
                 script.features.claims_atomic_fan_out = kind == 12;
@@ -111,19 +144,26 @@ impl Script {
     async fn run(&self) -> (RunOutcome, Arc<Broker>) {
         let dir = tempfile::tempdir().unwrap();
         let name = dir.path().display().to_string();
-        let mut send = json!({ "users": self.users, "devices": self.devices });
+        let mut send = json!({ "users": self.users, "devices": self.devices, "size": "256B" });
+        if self.has_groups {
+            send["consumer_groups"] = true.into();
+        }
         if self.topics > 0 {
             send["topics"] = self.topics.into();
         }
         let system = json!({
             "kind": "known_sessions", "nodes": NODES + self.features.passive_nodes, "name": name, "bug": self.bug,
-            "from_start": true, "allows_loss": self.allows_loss, "order": "total", "features": self.features,
+            "from_start": true, "allows_loss": self.allows_loss, "order": if self.has_groups { "any" } else { "total" }, "features": self.features,
         });
         let load = json!({ "send": send, "rate": "20/s", "timeout": "500ms" });
+        let later = self
+            .later_step
+            .map(|step| format!("{{ at: 7s, {step} }}"))
+            .unwrap_or_default();
         let yaml = format!(
             "version: 2\nname: sessions\ndescription: Sessions.\nseed: {}\nsystem: {system}\nload: [{load}]\n\
              steady_state: {{ for: 2s, timeout: 10s, require: ['send.success >= 99%', 'deliver.success >= 99%'] }}\n\
-             steps: [{{ at: 1s, {} }}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
+             steps: [{{ at: 1s, {} }}, {later}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
              expect: {{ slo: ['send.disconnects < 10000', 'deliver.lost < 10000'] }}\n",
             self.seed, self.step
         );

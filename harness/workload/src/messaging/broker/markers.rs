@@ -43,6 +43,18 @@ pub(super) struct Markers {
     last_arrival: AtomicU64,
     /// By the marker's ID.
     waiting: Mutex<BTreeMap<u64, Weak<Unreached>>>,
+    /// The markers of the final checks that the system has acknowledged.
+    pub(super) acknowledged: Mutex<Vec<Acknowledged>>,
+}
+
+/// A marker that the system must have stored.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Acknowledged {
+    pub(super) id: u64,
+    pub(super) inbox: usize,
+    /// The sender's slot and node.
+    pub(super) sender: usize,
+    pub(super) node: Option<usize>,
 }
 
 impl Markers {
@@ -73,7 +85,9 @@ pub(super) struct Path {
     pub(super) sender: usize,
     unreached: Arc<Unreached>,
     /// Whether a marker that was acknowledged but not delivered is followed by another.
-    resends: bool,
+    pub(super) resends: bool,
+    /// Whether it is part of the final checks. Its markers are then as large as the load's messages, and must be stored.
+    pub(super) is_final: bool,
     is_acknowledged: bool,
     /// Why the latest test failed. `None` before the first test.
     pub(super) error: Option<String>,
@@ -85,6 +99,7 @@ impl Path {
             sender,
             unreached: Arc::new(Unreached::new(recipients)),
             resends: true,
+            is_final: false,
             is_acknowledged: false,
             error: None,
         }
@@ -129,13 +144,29 @@ impl Path {
         };
         let link = shared.states[self.sender].link().ok_or(NOT_CONNECTED)?;
         let (item, population) = (shared.markers.register(&self.unreached), &shared.population);
+        let inbox = population.members[first].inbox;
+        let size = if self.is_final {
+            population.inboxes[inbox].size
+        } else {
+            0
+        };
         let marker = Put {
             item,
-            log: population.inboxes[population.members[first].inbox].address.clone(),
-            body: payload::encode_from(population.members[self.sender].user, item, 0),
+            log: population.inboxes[inbox].address.clone(),
+            body: payload::encode_from(population.members[self.sender].user, item, size),
         };
         let sent = shared.sessions.send(link.connection, &marker, shared.timeout).await;
-        sent.map_err(|failure| failure.reason)
+        sent.map_err(|failure| failure.reason)?;
+        if self.is_final {
+            let (id, sender, node) = (item, self.sender, link.node);
+            lock(&shared.markers.acknowledged).push(Acknowledged {
+                id,
+                inbox,
+                sender,
+                node,
+            });
+        }
+        Ok(())
     }
 }
 

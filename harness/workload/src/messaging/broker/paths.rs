@@ -23,25 +23,36 @@ use super::{
 
 /// Beyond this many paths of one kind, a random sample is checked.
 const PATHS_MAX: usize = 5000;
-const BROKEN_LISTED_MAX: usize = 1000;
+pub(super) const BROKEN_LISTED_MAX: usize = 1000;
 /// Few markers are in flight, so that the check does not overload a slow system.
 const IN_FLIGHT_MAX: usize = 32;
-const CHECK_TIMEOUT: Duration = Duration::from_secs(120);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(180);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The system chooses the member of a consumer group that gets a message. With this many markers for each member, a
 /// random choice misses a member once in 3,000 checks.
 const MARKERS_PER_MEMBER: usize = 8;
+/// If the system must not lose messages, at least this many markers pass through each node in each direction. They find a
+/// node that drops a tenth of its messages in 99 of 100 checks.
+const MARKERS_PER_NODE: usize = 48;
+/// A marker that is not sent again may have to wait for the system's own redelivery.
+const REDELIVERY_PATIENCE: Duration = Duration::from_secs(40);
+/// Further members of a topic send a marker too, as long as that takes at most this many deliveries in total.
+const DELIVERIES_MAX: usize = 2000;
 
-/// Sends a marker to each connected session, from one of its senders.
+/// Sends a marker to each connected session, from one of its senders. In small topics, each member sends one.
 pub(super) async fn check_sessions(shared: &Arc<Shared>) {
     let is_connected = |slot: &usize| shared.states[*slot].link().is_some();
     // The drain reports the sessions that are not connected.
-    let path = |inbox: &Inbox| {
+    let senders_per_topic = (DELIVERIES_MAX / shared.users().len()).max(1);
+    let paths_to = |inbox: &Inbox| {
         let recipients: BTreeSet<usize> = inbox.subscribers.iter().copied().filter(is_connected).collect();
-        let sender = inbox.senders.iter().copied().find(is_connected);
-        Some(Path::new(sender.unwrap_or(*recipients.first()?), recipients))
+        let most = if inbox.is_topic { senders_per_topic } else { 1 };
+        let mut senders = BTreeSet::from_iter(inbox.senders.iter().copied().filter(is_connected).take(most));
+        senders.extend(recipients.first().filter(|_| senders.is_empty()));
+        let senders = senders.into_iter().filter(|_| !recipients.is_empty());
+        Vec::from_iter(senders.map(|sender| Path::new(sender, recipients.clone())))
     };
-    let paths = shared.population.used_inboxes().filter_map(|(_, inbox)| path(inbox));
+    let paths = shared.population.used_inboxes().flat_map(|(_, inbox)| paths_to(inbox));
     let paths = sample(shared, paths.collect(), "inboxes");
     check(shared, PathKind::ToSession, paths, 0).await;
 }
@@ -70,13 +81,15 @@ pub(super) async fn check_nodes(shared: &Arc<Shared>) {
     let monitors = nodes.iter().map(|node| shared.population.monitors.start + node);
     for sender in monitors.clone() {
         let others = monitors.clone().filter(|recipient| *recipient != sender);
-        paths.extend(others.map(|recipient| Path::new(sender, [recipient].into())));
+        for path in others.map(|recipient| Path::new(sender, [recipient].into())) {
+            paths.extend(repeat(shared, path, MARKERS_PER_NODE.div_ceil(nodes.len() - 1)));
+        }
     }
     check(shared, PathKind::BetweenNodes, paths, undecided).await;
 }
 
 /// Returns one path for each kind of traffic that the load sent from one of `nodes` to one of them. Each topic is a kind
-/// of traffic, and so are the direct messages of each shard.
+/// of traffic, and so are the direct messages of each size and shard.
 fn paths_of_load(shared: &Shared, nodes: &[usize]) -> Vec<Path> {
     let by_home = |slots: &[usize]| {
         let mut chosen = BTreeMap::new();
@@ -92,7 +105,11 @@ fn paths_of_load(shared: &Shared, nodes: &[usize]) -> Vec<Path> {
     };
     let (mut paths, mut covered) = (Vec::new(), BTreeSet::new());
     for (index, inbox) in shared.population.used_inboxes() {
-        let traffic = (inbox.is_topic.then_some(index), shared.client.shard_of(&inbox.address));
+        let traffic = (
+            inbox.is_topic.then_some(index),
+            inbox.size,
+            shared.client.shard_of(&inbox.address),
+        );
         let recipients = by_home(&inbox.subscribers);
         for (from, sender) in by_home(&inbox.senders) {
             let new = recipients
@@ -146,20 +163,33 @@ fn sample(shared: &Shared, mut paths: Vec<Path>, what: &str) -> Vec<Path> {
 fn for_each_member(shared: &Shared, path: Path) -> Vec<Path> {
     let members = |slot: &usize| shared.population.members[*slot].group.len();
     let members = path.recipients().iter().map(members).max().unwrap_or(1);
-    // If the system may lose messages, one lost marker does not show that a member is deaf.
-    if members == 1 || shared.sessions.allows_loss() {
+    match members {
+        1 => vec![path],
+        _ => repeat(shared, path, members * MARKERS_PER_MEMBER),
+    }
+}
+
+/// Returns `count` paths like `path`, each of which must deliver its first acknowledged marker. If the system may lose
+/// messages, a lost marker shows nothing, so it returns only `path`.
+fn repeat(shared: &Shared, path: Path, count: usize) -> Vec<Path> {
+    if shared.sessions.allows_loss() {
         return vec![path];
     }
     let copy = |_| Path::new(path.sender, path.recipients()).without_resends();
-    (0..members * MARKERS_PER_MEMBER).map(copy).collect()
+    (0..count).map(copy).collect()
 }
 
 /// Tests the paths and records the result. `undecided` paths have already been left out.
 async fn check(shared: &Arc<Shared>, kind: PathKind, paths: Vec<Path>, undecided: usize) {
-    let paths = Vec::from_iter(paths.into_iter().flat_map(|path| for_each_member(shared, path)));
+    let mut paths = Vec::from_iter(paths.into_iter().flat_map(|path| for_each_member(shared, path)));
+    paths.iter_mut().for_each(|path| path.is_final = true);
+    let patience = match paths.iter().all(|path| path.resends) {
+        true => markers::PATIENCE,
+        false => REDELIVERY_PATIENCE,
+    };
     let (engine, count) = (&shared.engine, paths.len());
     let limits = Limits {
-        patience: markers::PATIENCE.max(3 * shared.timeout),
+        patience: patience.max(3 * shared.timeout),
         deadline: engine.clock.now().plus(CHECK_TIMEOUT),
         in_flight: IN_FLIGHT_MAX,
     };

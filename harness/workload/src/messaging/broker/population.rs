@@ -30,6 +30,8 @@ pub(super) struct Inbox {
     /// Its name in the history.
     pub(super) log: String,
     pub(super) is_topic: bool,
+    /// The size of the load's messages to it, in bytes. 0 for the inboxes of probes and monitors.
+    pub(super) size: usize,
     pub(super) users: Vec<u64>,
     /// One slot of each recipient.
     pub(super) subscribers: Vec<usize>,
@@ -92,6 +94,7 @@ impl Population {
             for turn in 0..turns {
                 let (sender, inbox) = population.conversation(number, turn);
                 population.inboxes[inbox].senders.push(sender);
+                population.inboxes[inbox].size = load.size_bytes as usize;
             }
         }
         // Consecutive users differ in node and shard. A single probe needs a second user to write to.
