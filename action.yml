@@ -11,7 +11,7 @@ inputs:
     description: The path or URL of firedrill's wheel. By default, `firedrill` must be in PATH.
     default: ""
   baseline:
-    description: A directory with the results of an earlier use of this action. The step fails if a metric is worse, or if there are too few runs to tell.
+    description: A directory with the results of an earlier use of this action. The step fails if a metric is worse, or if the runs are too few or vary too much to tell.
     default: ""
   metrics:
     description: The metrics to compare, separated by white space. More of them need more runs. Empty means all.

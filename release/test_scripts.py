@@ -43,7 +43,7 @@ def test_installer_leaves_a_foreign_directory_alone(script, tmp_path):
 
 def test_action_passes_only_a_run_that_is_shown_to_be_no_worse(script, tmp_path):
     (tmp_path / "firedrill").symlink_to(os.environ["FIREDRILL_PROGRAM"])
-    inputs = dict(SCENARIOS="*.yaml", PACKAGE="", METRICS="worst_gap", GITHUB_STEP_SUMMARY="summary.md")
+    inputs = dict(SCENARIOS="*.yaml", PACKAGE="", METRICS="failover", GITHUB_STEP_SUMMARY="summary.md")
     for results, seconds, runs, baseline, status in [
         ("base", 1, 7, "", 0),
         ("same", 1, 7, "base", 0),
@@ -56,6 +56,10 @@ def test_action_passes_only_a_run_that_is_shown_to_be_no_worse(script, tmp_path)
         (tmp_path / "outage.yaml").write_text(SCENARIO.format(seconds))
         ended = script("action.sh", **inputs, OPTIONS=f"--backend sim --repeat {runs}", BASELINE=baseline, RESULTS=results)
         assert ended.returncode == status, results
+    # Subscribers reconnect with jitter, so seven runs cannot rule out a longer gap in the deliveries.
+    (tmp_path / "outage.yaml").write_text(SCENARIO.format(1))
+    noisy = script("action.sh", **dict(inputs, METRICS="worst_gap"), OPTIONS="--backend sim --repeat 7", BASELINE="base", RESULTS="noisy")
+    assert noisy.returncode == 5 and "1 undecided" in noisy.stdout
     assert "no scenario ran" in script("action.sh", **inputs, OPTIONS="--help", BASELINE="", RESULTS="none").stdout
     summary = (tmp_path / "summary.md").read_text()
-    assert summary.count("### Compared") == 4 and "### outage seed 1" in summary
+    assert summary.count("### Compared") == 5 and "### outage seed 1" in summary
