@@ -67,14 +67,20 @@ pub(crate) fn load(path: &Path) -> Result<LoadedScenario, ScenarioError> {
     }
 }
 
-/// Loads a scenario in `profile` and, if one is given, on another `system`. Prints any error.
-pub(crate) fn load_variant(path: &Path, profile: &str, system: Option<&str>) -> Result<LoadedScenario, Exit> {
+/// Prints an error if `path` is the name for all outages.
+pub(crate) fn refuse_catalogue(path: &Path) -> Result<(), Exit> {
     if path == Path::new(CATALOGUE) && !path.exists() {
         return fail(
             Exit::Usage,
             "only `firedrill run` takes all `outages`; name one of those in `firedrill list scenarios`",
         );
     }
+    Ok(())
+}
+
+/// Loads a scenario in `profile` and, if one is given, on another `system`. Prints any error.
+pub(crate) fn load_variant(path: &Path, profile: &str, system: Option<&str>) -> Result<LoadedScenario, Exit> {
+    refuse_catalogue(path)?;
     let loaded = load(path).and_then(|loaded| loaded.in_profile(profile));
     let loaded = loaded.map_err(OnSystemError::from).and_then(|loaded| match system {
         Some(system) => loaded.on_system(system),

@@ -22,7 +22,7 @@ Examples:
   firedrill validate --format github my/*.yaml  annotate errors in a pull request
 
 Exits with 3 if a file is invalid, and with 4 if no backend of this build can run it. A scenario that needs another
-backend than the default gets a note. Whether this machine has the programs is not checked; see `firedrill doctor`.";
+backend than the default, or a program that this machine lacks, gets a note and is still valid.";
 
 /// Arguments of `validate`.
 #[derive(Debug, clap::Args)]
@@ -45,6 +45,8 @@ struct Finding {
     result: Result<String, ScenarioError>,
     /// Why `run` would refuse the scenario with the default backend, if it would.
     unsupported: Option<String>,
+    /// What this machine lacks to run a valid scenario, such as a program.
+    missing: Option<String>,
     exit: Exit,
 }
 
@@ -58,6 +60,7 @@ pub(crate) fn main(args: &Args) -> Ended {
     let mut files = Vec::new();
     for path in &args.files {
         if !path.is_dir() {
+            scenarios::refuse_catalogue(path)?;
             files.push(scenarios::find(&path.to_string_lossy()).unwrap_or_else(|| path.clone()));
             continue;
         }
@@ -112,7 +115,9 @@ fn validate_file(path: &std::path::Path, system: Option<&str>) -> Finding {
         exit = if runs_elsewhere { Exit::Pass } else { code };
         unsupported = Some(why);
     }
+    let runnable = loaded.as_ref().ok().filter(|_| unsupported.is_none());
     Finding {
+        missing: runnable.and_then(|own| plan::missing(&plan::plan(own, None, backends[0].name).ok()?)),
         path: path.display().to_string(),
         result: loaded.map(|loaded| loaded.scenario.name.to_string()),
         unsupported,
@@ -130,6 +135,9 @@ fn print_human(finding: &Finding) {
             let why = finding.unsupported.as_ref();
             let remark = why.map_or(String::new(), |why| format!(" (needs another backend: {why})"));
             out(&format!("ok      {} {name}{remark}\n", finding.path));
+            if let Some(why) = &finding.missing {
+                note(&format!("this machine cannot run it yet: {why}"));
+            }
         }
         Err(error) => {
             out(&format!("invalid {}\n", finding.path));
@@ -159,5 +167,6 @@ fn as_json(finding: &Finding) -> serde_json::Value {
         "valid": finding.exit == Exit::Pass,
         "problems": problems,
         "unsupported": finding.unsupported,
+        "missing": finding.missing,
     })
 }

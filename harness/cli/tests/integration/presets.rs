@@ -203,6 +203,7 @@ load: [{ send: { users: 4 }, rate: 20/s }]";
     bench.write("ours.yaml", system.replace("shards", "shard"));
     assert_output(&bench.output(&run), 3, &["ours.yaml:1:"]);
     assert_output(&bench.output(&["run", "outages"]), 2, &["--system"]);
+    assert_output(&bench.output(&["validate", "outages"]), 2, &["only `firedrill run`"]);
 }
 
 pub(super) fn preset_file_is_relative_to_the_file_that_names_it() {
@@ -226,7 +227,11 @@ pub(super) fn preset_file_is_relative_to_the_file_that_names_it() {
     assert_eq!(loaded.scenario, scenario::read("x.yaml", &inline).unwrap().scenario);
     let elsewhere = scenario::read("/nowhere/x.yaml", &loaded.standalone_text()).unwrap();
     assert_eq!(elsewhere.scenario, loaded.scenario);
-    assert_output(&bench.output(&["validate", &file, &ours, &base_file]), 0, &["ok "]);
+    assert_output(
+        &bench.output(&["validate", &file, &ours, &base_file]),
+        0,
+        &["ok ", "needs the program `store`"],
+    );
     for (text, expected) in [
         (&*base.replace("keys: 3", "keys: 0"), "base.yaml:2:"),
         ("system: { preset: ./ours.yaml }", "check for a cycle"),
