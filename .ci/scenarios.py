@@ -19,7 +19,8 @@ from concurrent.futures import ThreadPoolExecutor
 INCONCLUSIVE = 5
 VIOLATION = 7
 ATTEMPTS = 3
-# How long before a kill an asynchronous system may have acknowledged a write that it then loses.
+# How close to a kill an asynchronous system may have acknowledged a write that it then loses. The acknowledgement may
+# arrive after the kill.
 REPLICATION_LAG_MS = 50
 
 
@@ -41,7 +42,7 @@ def problems(expect, code, directory):
 
 
 def lost_only_its_last_write(result):
-    """Returns whether the only problem of a run is one lost write, which was acknowledged just before the first fault."""
+    """Returns whether the only problem of a run is one lost write, which was acknowledged as the first fault began."""
     lost = next(check for check in result["checks"] if check["name"] == "lost-acked")
     acknowledged = re.search(r"acknowledged ([0-9.]+) s", lost["counterexample"] or "")
     if not acknowledged or lost["violations"] > 1 or len(result["reasons"]) > 1:
