@@ -515,7 +515,8 @@ impl<'a> OneSeries<'a, '_> {
                     }
                 }
             }
-            if matches!(evidence, Evidence::Chance | Evidence::Contained) {
+            let is_shard_down = evidence == Evidence::Chance && self.is_shard_down(&run);
+            if matches!(evidence, Evidence::Chance | Evidence::Contained) && !is_shard_down {
                 continue;
             }
             for waiting in run.chunk_by(|a, b| gap_of(a.intended) == gap_of(b.intended)) {
@@ -530,7 +531,7 @@ impl<'a> OneSeries<'a, '_> {
                     let index = self.samples.partition_point(|s| s.intended < edge.intended);
                     let own = self.indexes[self.indexes.partition_point(|it| *it < index)];
                     let with_probes = edge.probe || matches!(self.key, Key::Load(_));
-                    let is_own = self.flagged_share_around(own, &held.of, with_probes) < GENERAL_MIN;
+                    let is_own = is_shard_down || self.flagged_share_around(own, &held.of, with_probes) < GENERAL_MIN;
                     let reaches = is_own && (operations >= STEADY_MIN || !first.ok);
                     self.idle.min(to.since(first.intended)) * u32::from(reaches)
                 };
@@ -551,6 +552,15 @@ impl<'a> OneSeries<'a, '_> {
                 });
             }
         }
+    }
+
+    /// Returns whether `run` is a steady series of failures of a whole shard, which the successes of other shards would hide.
+    fn is_shard_down(&self, run: &[&Sample<'_>]) -> bool {
+        let failures = Vec::from_iter(run.iter().filter(|s| !s.ok).map(|s| s.intended));
+        matches!(self.key, Key::Shard(_))
+            && self.shards.len() > 1
+            && failures.chunk_by(|a, b| a == b).count() >= STEADY_MIN
+            && failures[failures.len() - 1].since(failures[0]) >= BLIP_MAX
     }
 
     fn starvation(
