@@ -280,6 +280,7 @@ impl System for Postgres {
             consumer_groups: false,
             registers: false,
             local_reads: false,
+            ..DriverFeatures::default()
         }
     }
 

@@ -142,6 +142,7 @@ class Driver:
     request(op)             The operation of a `request` load, and the health check of a `put` load.
     put(op)                 Appends or publishes `op.body` to `op.log`. Returns its position, or None.
     read(log)               Returns the whole log as pairs of position and body.
+    read_through(node, log) Returns the same, as a client of `node` reads it. Finds a node that has lost its copy.
     consume(deliver)        Awaits `deliver(log, body, position=None)` for each message. Called again when it ends.
     drain()                 Returns whether the consumer has received all that the broker holds.
     status(node)            Returns a `Status`. With `accepts_shards`, it also gets the shard.
@@ -169,6 +170,10 @@ class Driver:
     idempotent = False
     #: Whether the driver serves several kinds of load. Otherwise a run warns of each method that its load does not use.
     general_purpose = False
+    #: Whether `read` returns only the logs of a `put` load, and no inboxes.
+    reads_only_logs = False
+    #: Whether each subscription has a leader of its own, which `status` does not report.
+    subscription_leaders = False
     #: Whether the driver applies `credentials`, and `tls`. Otherwise a scenario that sets them is refused.
     accepts_credentials = accepts_tls = False
     #: The same for `shards`, `Session.group` and `Operation.local`.
@@ -253,7 +258,7 @@ class _Service(driver_pb2_grpc.DriverServicer):
         self.driver, self.tasks, self.connections, self.consumed = driver, set(), {}, 0
         self.events, self.messages = _Stream(QUEUE_MAX), _Stream(QUEUE_MAX)
         pairs = [("consume", "drain"), ("drain", "consume"), ("connect", "send"), ("send", "connect")]
-        pairs += [("compare_and_set", "get"), ("compare_and_set", "set")]
+        pairs += [("compare_and_set", "get"), ("compare_and_set", "set"), ("read_through", "read")]
         for method, needed in pairs + ([] if driver.routes else [("put", "request"), ("compare_and_set", "request")]):
             if self.has(method) and not self.has(needed):
                 raise TypeError(f"{type(driver).__name__} defines `{method}`, so it must define `{needed}` too")
@@ -336,6 +341,9 @@ class _Service(driver_pb2_grpc.DriverServicer):
                 registers=self.has("compare_and_set"),
                 local_reads=driver.accepts_local_reads,
                 general_purpose=driver.general_purpose,
+                reads_through_nodes=self.has("read_through"),
+                reads_only_logs=driver.reads_only_logs,
+                subscription_leaders=driver.subscription_leaders,
             )
         except Exception as error:
             _crash(error)
@@ -351,7 +359,11 @@ class _Service(driver_pb2_grpc.DriverServicer):
 
     async def ReadLog(self, request, context):
         async with self.unavailable_on_error(context):
-            items = [pb.StoredItem(position=position, body=body) for position, body in await self.driver.read(request.log)]
+            if request.node:
+                stored = await self.driver.read_through(self.driver.nodes[request.node], request.log)
+            else:
+                stored = await self.driver.read(request.log)
+            items = [pb.StoredItem(position=position, body=body) for position, body in stored]
         for item in items:
             yield item
 

@@ -90,6 +90,21 @@ def test_features_follow_from_the_methods(driver):
         assert router.perform("REQUEST") == ("OUTCOME_FAILED", "the driver does not define `request`")
 
 
+def test_read_through_gets_the_node_that_the_request_names():
+    source = subclass(
+        "routes = reads_only_logs = subscription_leaders = True",
+        "async def put(self, op): pass",
+        "async def read(self, log): return [(1, b'leader')]",
+        "async def read_through(self, node, log): return [(1, f'{log} on {node.name}'.encode())]",
+    )
+    with started("-c", source) as driver:
+        assert driver.features == pb.DriverFeatures(
+            routes=True, reads=True, reads_through_nodes=True, reads_only_logs=True, subscription_leaders=True
+        )
+        assert driver.notes("k1") == ["leader"]
+        assert [item.body for item in driver.call("ReadLog", pb.ReadLogRequest(log="k1", node="n1"))] == [b"k1 on n1"]
+
+
 def test_incomplete_driver_does_not_start():
     source = subclass("async def connect(self, connection): pass")
     command = [sys.executable, "-c", source]

@@ -245,6 +245,8 @@ impl System for Nats {
             consumer_groups: true,
             registers: true,
             local_reads: true,
+            subscription_leaders: true,
+            ..DriverFeatures::default()
         }
     }
 

@@ -233,6 +233,8 @@ impl System for RabbitMq {
             consumer_groups: true,
             registers: false,
             local_reads: false,
+            subscription_leaders: true,
+            ..DriverFeatures::default()
         }
     }
 

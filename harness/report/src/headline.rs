@@ -4,7 +4,7 @@ use firedrill_check::{Checker as _, LostAcked, lost_writes};
 use firedrill_check::{DataLoss, Verdict};
 use firedrill_core::{
     base::Exit,
-    history::{Class, FinalValue, History, PathsChecked},
+    history::{Class, FinalValue, History, NodeState, PathsChecked, ReplicaRead, SystemView, node_results},
 };
 use firedrill_recovery::{ALL_CLIENTS, Measurement, RUN, Row};
 use serde::Serialize;
@@ -102,14 +102,23 @@ pub(crate) fn verdict_word(analysis: &RunAnalysis) -> &'static str {
     }
 }
 
+/// Returns whether a node was broken at the end, or a marker or a read through a node failed after the load.
+fn fails_at_end(history: &History, system: &SystemView) -> bool {
+    let (mut paths, mut reads) = (system.events::<PathsChecked>(), system.events::<ReplicaRead>());
+    paths.any(|it| !it.broken.is_empty() || it.undecided > 0)
+        || reads.any(|it| it.error.is_some() || system.missing_from(it).next().is_some())
+        || node_results(history, system)
+            .iter()
+            .any(|it| it.state == NodeState::Broken)
+}
+
 /// Returns a sentence per system on its full recovery, as clients saw it and as the status page reported it.
 pub(crate) fn full_recovery(analysis: &RunAnalysis) -> Vec<String> {
     let summaries = || analysis.rows().filter(|row| row.is_summary());
     let sentence = |row: &Row| {
         let any_down = summaries().any(|it| it.system == row.system && it.time_to_recover_ms == Measurement::Never);
         let system = analysis.history.systems.get(&row.system);
-        let mut paths = system.into_iter().flat_map(|it| it.events::<PathsChecked>());
-        let any_down = any_down || paths.any(|it| !it.broken.is_empty() || it.undecided > 0);
+        let any_down = any_down || system.is_some_and(|it| fails_at_end(&analysis.history, it));
         let clients = match row.time_to_full_recovery_ms {
             Measurement::None | Measurement::Unresolved => return None,
             time @ Measurement::Value { .. } if !any_down => format!(

@@ -241,6 +241,16 @@ pub trait OpClient: Send + Sync + 'static {
     async fn read(&self, _log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
         unsupported("read")
     }
+
+    /// Returns whether [`OpClient::read_through`] works. Each serving node is then asked for every log at the end.
+    fn reads_through_nodes(&self) -> bool {
+        false
+    }
+
+    /// Reads a whole log or inbox as a client of one node does. `node` is an index into the balancer's names.
+    async fn read_through(&self, _node: usize, _log: &str) -> AttemptResult<Vec<ReadItem>> {
+        unsupported("read_through")
+    }
 }
 
 fn unsupported<T>(method: &str) -> AttemptResult<T> {

@@ -3,9 +3,11 @@
 //!
 //! The affected set follows from each fault's declared scope. A node that dies or freezes affects the operations that are
 //! sent to it, the sessions that use it, the shards that it leads and those that lose their majority. A client link affects
-//! the clients at its end, and a client fault the sessions that it selects. Any other fault affects the whole system. They
-//! are affected from the fault's request to the end of the run. For the remaining clients,
-//! only losses above the rate before the first fault count.
+//! the clients at its end, and a client fault the sessions that it selects. Any other fault affects the whole system. For the
+//! remaining clients, only losses above the rate before the first fault count.
+//!
+//! The run is judged in episodes. A fault begins a new episode if all earlier faults have ended and nothing was lost for
+//! `settle.stable_for`. A client is affected from the fault's request to the end of that episode.
 
 use std::{
     borrow::Borrow,
@@ -17,7 +19,8 @@ use std::{
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class, FaultOutcome, FaultScope, FaultWindow, History, Item, LogicalOp, Observed, Outcome, Phase, SystemView,
+        Class, FaultOutcome, FaultScope, FaultWindow, History, Item, LogicalOp, Observed, Outcome, Phase,
+        SubscriptionLeaders, SystemView,
     },
 };
 
@@ -120,22 +123,22 @@ struct Work<'a> {
     intended: Nanos,
     /// When it succeeded or was lost.
     decided: Nanos,
+    /// The same, except for a late delivery, which ends when it arrives.
+    ended: Nanos,
     is_lost: bool,
     /// When the first fault that targeted it was requested.
     targeted_since: Nanos,
 }
 
-/// Operation counts for one shard and client group.
-#[derive(Default)]
+/// Operation counts for one shard and client group, in one episode or before the first fault.
+#[derive(Clone, Copy, Default)]
 struct LossCounts {
-    /// Total and lost operations before the first fault.
-    before: (u64, u64),
-    /// Total and lost operations since the first fault.
-    since: (u64, u64),
+    all: u64,
+    lost: u64,
     /// The operations of the first moments of a later fault that targeted them. They count as not lost, as the settle phase
     /// would have without that fault. Otherwise a few losses would be a large share of a short time between two faults.
     padding: u64,
-    /// The time and id of the first operation lost since the first fault.
+    /// The time and id of the first lost operation.
     first: Option<(Nanos, u64)>,
 }
 
@@ -162,82 +165,121 @@ impl Checker for BlastRadius {
             tally.if_not_exercised("no fault took effect after the steady state was reached");
             return;
         };
-        let affected = affected(history, system);
-        tally.if_not_exercised(&match affected.all {
-            Some(fault) => format!("fault {} affected all clients", fault.id),
-            None => "every shard or session with enough operations was affected by a fault".to_owned(),
-        });
-        if affected.all.is_some_and(|fault| requested_at(fault) <= first_fault) {
-            return;
-        }
-        let mut bystanders: BTreeMap<Traffic<'_>, LossCounts> = BTreeMap::new();
-        let load = steady..history.load_end();
-        let deliveries = affected
-            .has_client_fault
-            .then(|| deliveries(history, system, &affected, load.clone()));
-        for it in operations(system, &affected, load).chain(deliveries.into_iter().flatten()) {
-            let counts = bystanders.entry(it.traffic).or_default();
-            if it.decided >= it.targeted_since {
-                let is_early = it.intended < it.targeted_since.plus(2 * history.stable_for());
-                counts.padding += u64::from(it.targeted_since > first_fault && is_early);
-                continue;
+        tally.if_not_exercised("every shard or session with enough operations was affected by a fault");
+        let starts = Vec::from_iter([steady].into_iter().chain(later_episodes(history, system, steady)));
+        let ends = starts[1..].iter().copied().chain([history.load_end()]);
+        let (logins, mut baseline) = (logins(system), BTreeMap::<Traffic<'_>, LossCounts>::new());
+        for episode in starts.iter().zip(ends).map(|(start, end)| *start..end) {
+            let (affected, began) = (
+                affected(history, system, &logins, &episode),
+                episode.start.max(first_fault),
+            );
+            if let Some(fault) = affected.all {
+                tally.if_not_exercised(&format!("fault {} affected all clients", fault.id));
+                if starts.len() == 1 && requested_at(fault) <= began {
+                    return;
+                }
             }
-            let count = if it.intended < first_fault {
-                &mut counts.before
-            } else {
-                &mut counts.since
-            };
-            count.0 += 1;
-            count.1 += u64::from(it.is_lost);
-            if it.is_lost && it.intended >= first_fault {
-                counts.first.get_or_insert((it.intended, it.operation));
-            }
-        }
-        let tolerance = u64::from(history.plan().expect.bystander_loss_percent);
-        for (
-            Traffic {
-                is_delivery,
-                shard,
-                clients,
-            },
-            counts,
-        ) in bystanders
-        {
-            if counts.since.0 < OPERATIONS_MIN {
-                continue;
-            }
-            tally.add_assertions(1);
-            let Some((at, first)) = counts.first.filter(|_| counts.exceeds_tolerance(tolerance)) else {
-                continue;
-            };
-            tally.violated(at, || {
-                let (all, lost) = counts.since;
-                let shard = if shard.is_empty() { "the service" } else { shard };
-                let by = if clients.is_empty() {
-                    String::new()
+            let mut bystanders = BTreeMap::<Traffic<'_>, LossCounts>::new();
+            let judges_deliveries = affected.has_client_fault || knows_whose_deliveries_a_node_serves(system);
+            let deliveries = judges_deliveries.then(|| deliveries(history, system, &affected, episode.clone()));
+            let work = operations(system, &affected, episode.clone()).chain(deliveries.into_iter().flatten());
+            // The next episode's faults may have hit what was still in flight.
+            for it in work.filter(|it| it.decided < episode.end || episode.end == history.load_end()) {
+                let counts = bystanders.entry(it.traffic).or_default();
+                if it.decided >= it.targeted_since {
+                    let is_early = it.intended < it.targeted_since.plus(2 * history.stable_for());
+                    counts.padding += u64::from(it.targeted_since > began && is_early);
+                } else if it.intended < first_fault {
+                    baseline.entry(it.traffic).or_default().add(&it);
                 } else {
-                    format!(" by clients of {clients}")
-                };
-                let (what, fate) = match is_delivery {
-                    true => ("deliveries", "lost or later than the load's timeout"),
-                    false => ("operations", "lost"),
-                };
-                format!(
-                    "{lost} of {all} {what} on {shard}{by} were {fate} since {}, although no fault targeted \
-                     them; the first was operation {first} at {} (`expect.bystander_loss_percent` is \
-                     {tolerance})",
-                    describe::timestamp(first_fault),
-                    describe::timestamp(at)
-                )
-            });
+                    counts.add(&it);
+                }
+            }
+            for (traffic, counts) in bystanders.into_iter().filter(|(_, it)| it.all >= OPERATIONS_MIN) {
+                let baseline = baseline.get(&traffic).copied().unwrap_or_default();
+                judge(history, traffic, counts, baseline, began, tally);
+            }
         }
     }
+}
+
+/// Adds a violation if the bystanders lost too much in the episode whose first fault `began` then.
+fn judge(
+    history: &History,
+    traffic: Traffic<'_>,
+    counts: LossCounts,
+    baseline: LossCounts,
+    began: Nanos,
+    tally: &mut CheckAccumulator,
+) {
+    let tolerance = u64::from(history.plan().expect.bystander_loss_percent);
+    tally.add_assertions(1);
+    let Some((at, first)) = counts.first.filter(|_| counts.exceeds(baseline, tolerance)) else {
+        return;
+    };
+    tally.violated(at, || {
+        let LossCounts { all, lost, .. } = counts;
+        let shard = if traffic.shard.is_empty() {
+            "the service"
+        } else {
+            traffic.shard
+        };
+        let by = match traffic.clients {
+            "" => String::new(),
+            clients => format!(" by clients of {clients}"),
+        };
+        let (what, fate) = match traffic.is_delivery {
+            true => ("deliveries", "lost or later than the load's timeout"),
+            false => ("operations", "lost"),
+        };
+        format!(
+            "{lost} of {all} {what} on {shard}{by} were {fate} since {}, although no fault targeted them; the first \
+             was operation {first} at {} (`expect.bystander_loss_percent` is {tolerance})",
+            describe::timestamp(began),
+            describe::timestamp(at)
+        )
+    });
+}
+
+/// Returns when each episode after the first one begins.
+fn later_episodes(history: &History, system: &SystemView, steady: Nanos) -> Vec<Nanos> {
+    let mut faults = Vec::from_iter(history.faults.iter().filter(|it| it.outcome != FaultOutcome::Skipped));
+    faults.sort_by_key(|it| requested_at(it));
+    let (mut starts, mut last_end) = (Vec::new(), None::<Nanos>);
+    for fault in faults {
+        let at = requested_at(fault);
+        if at < history.load_end() && last_end.is_some_and(|end| end < at && at.since(end) >= history.stable_for()) {
+            starts.push(at);
+        }
+        last_end = last_end.max(Some(fault.ended().unwrap_or(NEVER)));
+    }
+    let Some(&last) = starts.last() else {
+        return starts;
+    };
+    let nobody = Affected::default();
+    let has_deliveries = !system.sessions.is_empty();
+    let deliveries = has_deliveries.then(|| deliveries(history, system, &nobody, steady..last));
+    let work = operations(system, &nobody, steady..last).chain(deliveries.into_iter().flatten());
+    for lost in work.filter(|it| it.is_lost) {
+        let not_calm = lost.decided..lost.ended.plus(history.stable_for());
+        starts.retain(|start| !not_calm.contains(start));
+    }
+    starts
+}
+
+/// Returns whether a node serves only the deliveries to its own sessions and those of the shards that it leads.
+///
+/// That is unknown for the one consumer of a `put` load, which chooses its own node, and for the chat service, whose
+/// deliveries pass through a second shard.
+fn knows_whose_deliveries_a_node_serves(system: &SystemView) -> bool {
+    system.has_consumer() && !system.sessions.is_empty() && system.events::<SubscriptionLeaders>().next().is_none()
 }
 
 /// Returns the users' operations.
 fn operations<'a>(
     system: &'a SystemView,
-    affected: &'a Affected<'a>,
+    affected: &Affected<'a>,
     load: Range<Nanos>,
 ) -> impl Iterator<Item = Work<'a>> {
     system.operations_in(load).filter(is_by_user).map(move |it| {
@@ -255,6 +297,7 @@ fn operations<'a>(
             operation: it.id,
             intended: it.intended,
             decided: it.done,
+            ended: it.done,
             is_lost,
             targeted_since: times
                 .into_iter()
@@ -266,18 +309,18 @@ fn operations<'a>(
 
 /// Returns the deliveries of acknowledged messages. A slow consumer can hold them up while every send is acknowledged, so a
 /// delivery counts as lost once it is later than the load's timeout.
-///
-/// Only client faults are judged by deliveries. A node may lead a subscription without reporting that, so the deliveries that
-/// its fault targets are not known.
-fn deliveries<'a>(
+fn deliveries<'a, 'b>(
     history: &History,
     system: &'a SystemView,
-    affected: &'a Affected<'a>,
+    affected: &'b Affected<'a>,
     load: Range<Nanos>,
-) -> impl Iterator<Item = Work<'a>> + use<'a> {
+) -> impl Iterator<Item = Work<'a>> + use<'a, 'b> {
     let loads = history.plan().loads.iter().filter(|it| it.system == system.name);
     let timeout = Duration::from_millis(loads.map(|it| it.timeout_ms).max().unwrap_or_default());
-    let first_node_fault = affected.nodes.0.values().copied().fold(NEVER, Nanos::min);
+    let all_since = match knows_whose_deliveries_a_node_serves(system) {
+        true => NEVER,
+        false => affected.nodes.0.values().copied().fold(NEVER, Nanos::min),
+    };
     system.deliveries_in(load).filter_map(move |it| {
         let (item, due) = (it.item, it.item.acked?.plus(timeout));
         let times = [
@@ -291,19 +334,26 @@ fn deliveries<'a>(
             operation: item.operation,
             intended: item.intended,
             decided: it.delivered.map_or(due, |at| at.min(due)),
+            ended: it.delivered.unwrap_or(due),
             is_lost: it.delivered.is_none_or(|at| at > due),
-            targeted_since: times.into_iter().fold(first_node_fault, Nanos::min),
+            targeted_since: times.into_iter().fold(all_since, Nanos::min),
         })
     })
 }
 
 impl LossCounts {
-    /// Returns whether losses since the first fault exceed the earlier loss rate by more than the tolerance.
-    fn exceeds_tolerance(&self, tolerance_percent: u64) -> bool {
-        let (all, lost) = self.since;
-        let (all_before, lost_before) = self.before;
-        let baseline_loss = (all * lost_before).checked_div(all_before).unwrap_or(0);
-        lost > baseline_loss + (all + self.padding) * tolerance_percent / 100
+    fn add(&mut self, work: &Work<'_>) {
+        self.all += 1;
+        if work.is_lost {
+            self.lost += 1;
+            self.first.get_or_insert((work.intended, work.operation));
+        }
+    }
+
+    /// Returns whether the losses exceed the loss rate of the `baseline` by more than the tolerance.
+    fn exceeds(&self, baseline: Self, tolerance_percent: u64) -> bool {
+        let baseline_loss = (self.all * baseline.lost).checked_div(baseline.all).unwrap_or(0);
+        self.lost > baseline_loss + (self.all + self.padding) * tolerance_percent / 100
     }
 }
 
@@ -313,10 +363,22 @@ fn is_by_user(it: &LogicalOp<'_>) -> bool {
     it.class.is_load(it.session) && !it.probe && it.outcome != Outcome::Shed
 }
 
-/// Returns the shards and clients affected by the faults.
-fn affected<'a>(history: &'a History, system: &'a SystemView) -> Affected<'a> {
+/// Returns the shards and clients affected by the faults of one episode.
+fn affected<'a>(
+    history: &'a History,
+    system: &'a SystemView,
+    logins: &[Login<'_>],
+    episode: &Range<Nanos>,
+) -> Affected<'a> {
     let (mut affected, mut node_faults, mut client_faults) = (Affected::default(), Vec::new(), Vec::new());
-    let faults = history.faults_of(&system.name);
+    // The first episode also has any fault from before the steady state.
+    let from = history
+        .phases
+        .start(Phase::Steady)
+        .filter(|steady| *steady < episode.start)
+        .map_or(Nanos(0), |_| episode.start);
+    let is_within = |at: Nanos| (from..episode.end).contains(&at);
+    let faults = history.faults_of(&system.name).filter(|it| is_within(requested_at(it)));
     for fault in faults.filter(|fault| fault.outcome != FaultOutcome::Skipped) {
         let (at, mut shards) = (requested_at(fault), fault.shards.clone());
         match &fault.effects.scope {
@@ -339,13 +401,15 @@ fn affected<'a>(history: &'a History, system: &'a SystemView) -> Affected<'a> {
         affected.shards.add(shards.into_iter().chain(unknown), at);
     }
     affected.has_client_fault = !client_faults.is_empty();
-    // Sessions also log in again after the load, which is no fault.
-    let during_load = system.sessions.iter().filter(|it| it.at < history.load_end());
-    for update in during_load.filter(|it| it.change.is_requested()) {
+    for update in system
+        .sessions
+        .iter()
+        .filter(|it| is_within(it.at) && it.change.is_requested())
+    {
         let requested = client_faults.iter().copied().filter(|at| *at <= update.at).max();
         affected.sessions.add([update.session], requested.unwrap_or(update.at));
     }
-    add_sessions_on_targets(system, &node_faults, &mut affected.sessions);
+    add_sessions_on_targets(logins, &node_faults, &mut affected.sessions);
     for update in &system.sessions {
         let since = affected.sessions.get(&update.session);
         affected.recipients.add([system.recipient_session(update)], since);
@@ -353,8 +417,11 @@ fn affected<'a>(history: &'a History, system: &'a SystemView) -> Affected<'a> {
     affected
 }
 
-/// Adds the sessions that were connected to a target of one of the `faults` during that fault, or tried to be.
-fn add_sessions_on_targets(system: &SystemView, faults: &[&FaultWindow], sessions: &mut Since<u64>) {
+/// An attempt to log in: the session, when it began, and the node.
+type Login<'a> = (u64, Nanos, &'a str);
+
+/// Returns the attempts to log in at a known node, sorted by session and time.
+fn logins(system: &SystemView) -> Vec<Login<'_>> {
     let has_logins = system
         .attempt_counts()
         .any(|(it, _)| it.class == Class::LogIn && it.node.is_some());
@@ -364,6 +431,11 @@ fn add_sessions_on_targets(system: &SystemView, faults: &[&FaultWindow], session
         .filter(|it| it.class == Class::LogIn);
     let mut logins = Vec::from_iter(logins.filter_map(|it| Some((it.session, it.sent, it.labels.node.as_deref()?))));
     logins.sort_unstable();
+    logins
+}
+
+/// Adds the sessions that were connected to a target of one of the `faults` during that fault, or tried to be.
+fn add_sessions_on_targets(logins: &[Login<'_>], faults: &[&FaultWindow], sessions: &mut Since<u64>) {
     for (index, &(session, from, node)) in logins.iter().enumerate() {
         // A session stays with a node until its next login.
         let until = logins

@@ -71,7 +71,9 @@ impl Checker for Liveness {
             return;
         };
         if healed < load_end {
-            paths::check(history, system, PathKind::ToSession, tally);
+            for kind in [PathKind::ToSession, PathKind::ToGroupMember, PathKind::ToOfflineSession] {
+                paths::check(history, system, kind, tally);
+            }
         }
         let mut shards: BTreeMap<(Class, &Name), (u64, bool)> = BTreeMap::new();
         for operation in system.operations_in(healed..load_end) {

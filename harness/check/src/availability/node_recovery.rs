@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::history::{
-    ErrorCode, HarnessKind, History, NodeResult, NodeState, PathKind, Phase, SystemView, node_results,
+    ErrorCode, HarnessKind, History, NodeResult, NodeState, PathKind, Phase, ReplicaRead, SystemView, node_results,
 };
 
 use super::paths;
@@ -33,6 +33,7 @@ impl Checker for NodeRecovery {
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no load was sent to the nodes of an external system after the last heal");
         check_replicas(history, system, tally);
+        check_copies(history, system, tally);
         let results = node_results(history, system);
         if results.iter().any(|it| it.state != NodeState::NotChecked) {
             paths::check(history, system, PathKind::BetweenNodes, tally);
@@ -137,6 +138,25 @@ fn check_replicas(history: &History, system: &SystemView, tally: &mut CheckAccum
             let deadline = describe::why_not_recovered(history, system, None);
             format!("{node} kept reporting that it, or a replica that follows it, is not in sync, with no fault active{deadline}")
         });
+    }
+}
+
+/// Reports each node that serves, but does not return the acknowledged writes that the final read found.
+fn check_copies(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    let standby = &history.plan().expect.standby_nodes;
+    for read in system.events::<ReplicaRead>().filter(|it| !standby.contains(&it.node)) {
+        let (node, log) = (&read.node, &read.log);
+        if let Some(error) = &read.error {
+            tally.inconclusive(|| format!("{log} could not be read through {node} after the load: {error}"));
+            continue;
+        }
+        tally.add_assertions(1);
+        if let Some(first) = system.missing_from(read).next() {
+            tally.violated(read.at, || {
+                let (count, first) = (system.missing_from(read).count(), describe::message(&first));
+                format!("after the load, a read of {log} through {node} lacks {count} acknowledged writes that the final read has, such as {first}")
+            });
+        }
     }
 }
 

@@ -17,10 +17,11 @@ pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tall
             .flatten()
             .any(|it| standby.contains(it))
     };
+    let judges_nodes = matches!(kind, PathKind::BetweenNodes | PathKind::IntoStorage);
     for path in checked
         .broken
         .iter()
-        .filter(|path| kind == PathKind::ToSession || !has_standby(path))
+        .filter(|path| !(judges_nodes && has_standby(path)))
     {
         tally.add_assertions(1);
         tally.violated(checked.at, || {
@@ -29,6 +30,10 @@ pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tall
             let recipient = match (kind, &path.to) {
                 (PathKind::BetweenNodes, Some(node)) => format!("its subscribers on {node}"),
                 (PathKind::IntoStorage, _) => "its stored history".to_owned(),
+                (PathKind::ToOfflineSession, _) => {
+                    let device = describe::device(path.user, path.device);
+                    format!("{device}{} if it is offline when they are sent", on(&path.to))
+                }
                 _ => describe::device(path.user, path.device) + &on(&path.to),
             };
             format!(

@@ -81,6 +81,26 @@ impl CustomEvent for SystemDrained {
     }
 }
 
+/// The driver declared that each subscription has a leader of its own, which no status reports.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubscriptionLeaders {
+    /// The system.
+    pub system: String,
+    /// When its sessions were set up.
+    pub at: Nanos,
+}
+
+impl CustomEvent for SubscriptionLeaders {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
+crate::register_payload!(SubscriptionLeaders as CustomEvent, "subscription_leaders");
 crate::register_payload!(SystemDrained as CustomEvent, "system_drained");
 crate::register_payload!(DriverDelay as CustomEvent, "driver_delay");
 crate::register_payload!(ConsumerDrained as CustomEvent, "consumer_drained");

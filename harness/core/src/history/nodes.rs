@@ -8,7 +8,7 @@ use std::{
 
 use serde::Serialize;
 
-use super::{BrokenPath, FaultWindow, History, PathKind, Phase, SystemView};
+use super::{BrokenPath, FaultWindow, History, PathKind, Phase, ReplicaRead, SystemView};
 use crate::base::{Nanos, Reorder};
 
 /// Fewer failures than this do not show that a node is broken.
@@ -290,12 +290,11 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
         };
     }
     let paths = [PathKind::BetweenNodes, PathKind::IntoStorage].map(|kind| system.paths_checked(kind));
-    for node in paths
-        .iter()
-        .flatten()
-        .flat_map(|it| &it.broken)
-        .flat_map(|it| suspects(history, system, it))
-    {
+    let broken = paths.iter().flatten().flat_map(|it| &it.broken);
+    let reads = system.events::<ReplicaRead>();
+    let incomplete = reads.filter(|read| system.missing_from(read).next().is_some());
+    let ends = broken.flat_map(|it| suspects(history, system, it));
+    for node in ends.chain(incomplete.map(|read| read.node.as_str())) {
         let serving = results.iter_mut().filter(|it| it.state == NodeState::Serving);
         serving
             .filter(|it| it.node == node)

@@ -1,8 +1,8 @@
-//! What the markers at the end of a `send` load showed about the paths that its messages take.
+//! What the checks after the load showed: the markers of a `send` load, and the reads through each node.
 
 use serde::{Deserialize, Serialize};
 
-use super::{CustomEvent, SystemView};
+use super::{CustomEvent, Item, SystemView};
 use crate::base::Nanos;
 
 /// Which paths a [`PathsChecked`] covers.
@@ -15,6 +15,10 @@ pub enum PathKind {
     BetweenNodes,
     /// From the senders of those markers into the history that the system stores for each inbox.
     IntoStorage,
+    /// To sessions that were offline when the marker was acknowledged, and then logged in again.
+    ToOfflineSession,
+    /// To each member of each consumer group, if the system may lose messages.
+    ToGroupMember,
 }
 
 /// Markers were sent along paths after the load had ended. A path is one sender and one inbox.
@@ -51,7 +55,30 @@ pub struct BrokenPath {
     pub error: String,
 }
 
+/// After the final read of a log, one node was asked for the same log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaRead {
+    /// The system.
+    pub system: String,
+    /// When the last attempt ended.
+    pub at: Nanos,
+    /// The log or inbox.
+    pub log: String,
+    /// The node that was asked.
+    pub node: String,
+    /// The items of the final read that this node did not return, or returned with another body.
+    pub missing: Vec<u64>,
+    /// Why the node could not be read, if it could not. `missing` is then empty.
+    pub error: Option<String>,
+}
+
 impl SystemView {
+    /// Returns the acknowledged items that a node did not return. No node has to keep an unacknowledged item.
+    pub fn missing_from<'a>(&'a self, read: &'a ReplicaRead) -> impl Iterator<Item = Item<'a>> {
+        let items = read.missing.iter().filter_map(|id| self.item(*id));
+        items.filter(|item| item.acked.is_some())
+    }
+
     /// Returns the check of this kind of paths, if the run had one.
     #[must_use]
     pub fn paths_checked(&self, kind: PathKind) -> Option<&PathsChecked> {
@@ -69,4 +96,15 @@ impl CustomEvent for PathsChecked {
     }
 }
 
+impl CustomEvent for ReplicaRead {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
+crate::register_payload!(ReplicaRead as CustomEvent, "replica_read");
 crate::register_payload!(PathsChecked as CustomEvent, "paths_checked");

@@ -104,16 +104,24 @@ impl Driver {
         self.failure().map_or(Ok(()), Err)
     }
 
-    /// Reads a whole log or inbox.
-    pub(super) async fn read(&self, log: &str, author: Author) -> Result<Vec<ReadItem>, CallFailure> {
-        self.read_log(log, author).await.map_err(|status| {
+    /// Reads a whole log or inbox: through the node with this index, or else from the authoritative replica.
+    pub(super) async fn read(
+        &self,
+        log: &str,
+        node: Option<usize>,
+        author: Author,
+    ) -> Result<Vec<ReadItem>, CallFailure> {
+        self.read_log(log, node, author).await.map_err(|status| {
             self.state.expect_unavailable("ReadLog", &status);
             CallFailure::refused(shorten(status.message()))
         })
     }
 
-    async fn read_log(&self, log: &str, author: Author) -> Result<Vec<ReadItem>, tonic::Status> {
-        let request = ReadLogRequest { log: log.to_owned() };
+    async fn read_log(&self, log: &str, node: Option<usize>, author: Author) -> Result<Vec<ReadItem>, tonic::Status> {
+        let request = ReadLogRequest {
+            log: log.to_owned(),
+            node: node.map(|index| self.nodes[index].name.clone()).unwrap_or_default(),
+        };
         let mut stream = self.rpc.clone().read_log(request).await?.into_inner();
         let mut items: Vec<ReadItem> = Vec::new();
         while let Some(stored) = stream.message().await? {
@@ -297,7 +305,18 @@ impl OpClient for Client {
 
     async fn read(&self, log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
         AttemptResult {
-            result: self.driver.read(log, |_| None).await,
+            result: self.driver.read(log, None, |_| None).await,
+            answered_by: None,
+        }
+    }
+
+    fn reads_through_nodes(&self) -> bool {
+        self.driver.features.reads_through_nodes
+    }
+
+    async fn read_through(&self, node: usize, log: &str) -> AttemptResult<Vec<ReadItem>> {
+        AttemptResult {
+            result: self.driver.read(log, Some(node), |_| None).await,
             answered_by: None,
         }
     }

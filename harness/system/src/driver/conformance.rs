@@ -217,7 +217,10 @@ async fn read_fails(driver: &Driver) -> CheckResult {
         return CheckResult::Skipped("`reads` is not set");
     }
     let read = async {
-        let request = ReadLogRequest { log: LOG.to_owned() };
+        let request = ReadLogRequest {
+            log: LOG.to_owned(),
+            node: String::new(),
+        };
         driver.rpc.clone().read_log(request).await?.into_inner().message().await
     };
     unavailable(driver, "ReadLog", read).await

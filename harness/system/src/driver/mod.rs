@@ -79,8 +79,19 @@ pub(crate) fn groups(shards: Option<u32>) -> Vec<String> {
 }
 
 fn unused_features(features: &DriverFeatures, classes: &[Class]) -> Option<String> {
+    let read: &[Class] = if features.reads_only_logs {
+        &[Class::Put]
+    } else {
+        &[Class::Put, Class::Send]
+    };
     let uses = [
-        (features.reads, "`read`", &[Class::Put, Class::Send][..]),
+        (features.reads, "`read`", read),
+        // firedrill does not know which nodes serve if the driver chooses them.
+        (
+            features.reads_through_nodes,
+            "`read_through`",
+            if features.routes { &[] } else { read },
+        ),
         (features.consumes, "`consume`", &[Class::Put]),
         (features.sessions, "`connect`", &[Class::Send]),
         (features.registers, "`compare_and_set`", &[Class::Register]),
@@ -463,6 +474,10 @@ mod tests {
         assert!(unused(&features, Class::Send).contains("implements `consume`, which"));
         assert!(unused(&features, Class::Request).contains("`read` and `consume` and `connect`"));
         assert_eq!(unused_features(&features, &[Class::Put, Class::Send]), None);
+        features.reads_only_logs = true;
+        assert!(unused(&features, Class::Send).contains("implements `read` and"));
+        (features.reads_through_nodes, features.routes) = (true, true);
+        assert!(unused(&features, Class::Put).contains("implements `read_through` and"));
         features.general_purpose = true;
         assert_eq!(unused(&features, Class::Request), "");
     }

@@ -173,11 +173,15 @@ impl SessionClient for Sessions {
     }
 
     fn reads(&self) -> bool {
-        self.driver.features.reads
+        self.driver.features.reads && !self.driver.features.reads_only_logs
+    }
+
+    fn has_subscription_leaders(&self) -> bool {
+        self.driver.features.subscription_leaders
     }
 
     async fn read(&self, inbox: &str) -> Result<Vec<ReadItem>, CallFailure> {
-        self.driver.read(inbox, payload::author).await
+        self.driver.read(inbox, None, payload::author).await
     }
 
     fn start_timeout(&self) -> Duration {

@@ -37,7 +37,7 @@ use crate::{
     client::{AttemptResult, OpClient},
     dispatcher::{Dispatcher, Executor},
     engine::Engine,
-    read_back::{self, FINISH_TIMEOUT, RETRY_INTERVAL},
+    read_back::{self, FINISH_TIMEOUT, RETRY_INTERVAL, ReplicaReader},
 };
 
 /// Timeout for one attempt at the fence.
@@ -378,9 +378,15 @@ impl Shared {
 
 async fn read_back(shared: Arc<Shared>) -> ReadBackSummary {
     registers::read_all(&shared).await;
+    let replicas = ReplicaReader::new(&shared.engine, &shared.client);
+    let timeout = shared.client.read_timeout(shared.puts.load(Ordering::Relaxed));
     let read = |log| {
-        let shared = Arc::clone(&shared);
-        async move { shared.read(log).await }
+        let (shared, replicas) = (Arc::clone(&shared), Arc::clone(&replicas));
+        async move {
+            let read = shared.read(log).await;
+            replicas.compare(&read, &read.log, timeout).await;
+            read
+        }
     };
     let logs = sender::logs(&shared).into_iter().filter(|_| shared.client.reads());
     let reads = Vec::from_iter(logs.map(read));

@@ -101,7 +101,7 @@ impl Etcd {
         AttemptResult { result, answered_by }
     }
 
-    async fn read_all(&self, log: &str) -> AttemptResult<Vec<ReadItem>> {
+    async fn read_all(&self, log: &str, route: &Route) -> AttemptResult<Vec<ReadItem>> {
         let prefix = prefix(log);
         let (mut key, range_end) = (Bytes::from(prefix.clone()), after_prefix(&prefix));
         let mut revision = 0;
@@ -115,9 +115,7 @@ impl Etcd {
                 revision,
                 serializable: false,
             };
-            let page: AttemptResult<RangeResponse> = self
-                .call(&Route::default(), "/etcdserverpb.KV/Range", request_body)
-                .await;
+            let page: AttemptResult<RangeResponse> = self.call(route, "/etcdserverpb.KV/Range", request_body).await;
             let (page, answered_by) = match page.result {
                 Ok(response) => (response, page.answered_by),
                 Err(failure) => return AttemptResult::failed(failure),
@@ -260,7 +258,16 @@ impl OpClient for Etcd {
     }
 
     async fn read(&self, log: &str, _timeout: Duration) -> AttemptResult<Vec<ReadItem>> {
-        self.read_all(log).await
+        self.read_all(log, &Route::default()).await
+    }
+
+    fn reads_through_nodes(&self) -> bool {
+        true
+    }
+
+    /// A member answers even a linearizable read from its own store.
+    async fn read_through(&self, node: usize, log: &str) -> AttemptResult<Vec<ReadItem>> {
+        self.read_all(log, &Route::pinned(node)).await
     }
 }
 

@@ -83,6 +83,11 @@ pub trait SessionClient: Send + Sync {
         false
     }
 
+    /// Returns whether each subscription has a leader of its own, which no status reports.
+    fn has_subscription_leaders(&self) -> bool {
+        false
+    }
+
     /// Returns whether [`SessionClient::read`] works.
     fn reads(&self) -> bool {
         false

@@ -51,6 +51,10 @@ pub(super) struct SessionState {
     pub(super) log_in_again: Notify,
     /// If set, the session logs in only at this node.
     pub(super) pinned_node: Mutex<Option<usize>>,
+    /// The session does not log in while this is set.
+    pub(super) is_kept_offline: watch::Sender<bool>,
+    /// The number of markers that have arrived on its own connections.
+    pub(super) markers_received: AtomicU64,
     /// The node of its first connection.
     home: OnceLock<Option<usize>>,
     /// The latest connection that failed or ended, and why.
@@ -115,6 +119,7 @@ impl Shared {
             ConnectionEvent::Closed(reason) => state.end(connection, reason),
             ConnectionEvent::Message { body, sender } => match payload::decode(body) {
                 Some(id) if id >= markers::FIRST => {
+                    state.markers_received.fetch_add(1, Ordering::Relaxed);
                     let recipient = self.population.members[slot].group.start;
                     self.markers.arrived(id, recipient, self.engine.clock.now());
                 }
@@ -238,6 +243,8 @@ impl Device for BrokerDevice {
         while self.monitored.is_some_and(|node| !shared.nodes().contains(&node)) {
             shared.engine.clock.sleep(ABSENT_INTERVAL).await;
         }
+        let mut is_kept_offline = self.state().is_kept_offline.subscribe();
+        drop(is_kept_offline.wait_for(|is_kept| !is_kept).await);
         self.state().is_away.store(false, Ordering::Relaxed);
         self.last_node = self.choose_node();
         let (node, connection) = (self.last_node, self.state().next_connection(self.slot));

@@ -88,7 +88,8 @@ pub(super) struct Path {
     pub(super) resends: bool,
     /// Whether it is part of the final checks. Its markers are then as large as the load's messages, and must be stored.
     pub(super) is_final: bool,
-    is_acknowledged: bool,
+    /// Whether the system has acknowledged one of its markers.
+    pub(super) is_acknowledged: bool,
     /// Why the latest test failed. `None` before the first test.
     pub(super) error: Option<String>,
 }
@@ -136,6 +137,13 @@ impl Path {
             Ok(()) => Err("acknowledged but not delivered".to_owned()),
             Err(reason) => Err(reason),
         }
+    }
+
+    /// Sends a marker without waiting for its delivery. A path without resends then waits for this marker when it is tested.
+    pub(super) async fn send_ahead(&mut self, shared: &Shared) -> Result<(), String> {
+        self.send(shared).await?;
+        self.is_acknowledged = true;
+        Ok(())
     }
 
     async fn send(&self, shared: &Shared) -> Result<(), String> {

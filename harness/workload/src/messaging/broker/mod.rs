@@ -19,7 +19,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, Event, HarnessEvent, HarnessKind, Subject},
+    history::{Class, Event, HarnessEvent, HarnessKind, Subject, SubscriptionLeaders},
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 
@@ -51,8 +51,6 @@ pub struct Broker {
     flush: JoinSet<()>,
     /// When all of those had arrived.
     flushed: Option<Nanos>,
-    /// Whether the inboxes are read at the end.
-    reads: bool,
 }
 
 struct Shared {
@@ -72,6 +70,8 @@ struct Shared {
     traffic: Arc<Traffic>,
     /// When the last message arrived, in nanoseconds.
     last_delivery: AtomicU64,
+    /// Whether the system has acknowledged a message of the load while one of its recipients was offline.
+    has_sent_to_offline: AtomicBool,
     markers: Markers,
 }
 
@@ -124,13 +124,13 @@ impl Broker {
             first_logins: Semaphore::new(FIRST_LOGINS_MAX),
             has_accepted_login: (0..nodes).map(|_| AtomicBool::new(false)).collect(),
             last_delivery: AtomicU64::new(0),
+            has_sent_to_offline: AtomicBool::new(false),
             markers: Markers::default(),
         };
         Ok(Self {
             number: config.number,
             shared: Arc::new(shared),
             flushed: None,
-            reads: false,
             monitors: JoinSet::new(),
             flush: JoinSet::new(),
         })
@@ -166,6 +166,12 @@ impl Shared {
 
     fn node_of(&self, slot: usize) -> Option<usize> {
         self.states[slot].link()?.node
+    }
+
+    /// Returns whether neither the session nor another member of its consumer group is connected.
+    fn is_offline(&self, slot: usize) -> bool {
+        let mut members = self.population.members[slot].group.clone();
+        members.all(|member| self.states[member].link.borrow().is_none())
     }
 
     fn node_name(&self, node: Option<usize>) -> Option<&str> {
@@ -214,6 +220,13 @@ impl Service for Broker {
         let shared = &self.shared;
         let all = Vec::from_iter(shared.population.members.iter().map(|it| it.session.clone()));
         shared.sessions.set_up(&all).await.map_err(WorkloadError::Incomplete)?;
+        if shared.sessions.has_subscription_leaders() {
+            let (system, at) = (shared.engine.system.clone(), shared.engine.clock.now());
+            shared
+                .engine
+                .recorder
+                .record(Event::custom(SubscriptionLeaders { system, at }));
+        }
         let weak = Arc::downgrade(shared);
         let sink = move |connection, event: ConnectionEvent<'_>| {
             weak.upgrade().map_or(Ok(()), |it| it.on_event(connection, event))
@@ -225,16 +238,6 @@ impl Service for Broker {
 
     fn start_timeout(&self) -> Duration {
         self.shared.sessions.start_timeout()
-    }
-
-    async fn prepare(&mut self, executors: &Executors) -> Result<(), WorkloadError> {
-        if self.shared.sessions.reads() {
-            self.reads = executors
-                .devices
-                .run(storage::covers_inboxes(Arc::clone(&self.shared)))
-                .await?;
-        }
-        Ok(())
     }
 
     fn start(&mut self, executors: &Executors) -> Result<Vec<Source>, WorkloadError> {
@@ -295,14 +298,16 @@ impl Service for Broker {
         let gather = async move {
             // The later steps make sessions log in again, which may repair a session that gets nothing.
             paths::check_sessions(&shared).await;
+            paths::check_group_members(&shared).await;
             markers::confirm_losses(Arc::clone(&shared)).await;
             paths::check_nodes(&shared).await;
+            paths::check_offline_delivery(&shared).await;
         };
         executors.devices.run(gather).await
     }
 
     async fn read_back(&mut self, executors: &Executors) -> ReadBackSummary {
-        if !self.reads {
+        if !self.shared.sessions.reads() {
             return ReadBackSummary::default();
         }
         let read = storage::read_all(Arc::clone(&self.shared));

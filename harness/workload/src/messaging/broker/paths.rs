@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -23,7 +23,7 @@ use super::{
 
 /// Beyond this many paths of one kind, a random sample is checked.
 const PATHS_MAX: usize = 5000;
-pub(super) const BROKEN_LISTED_MAX: usize = 1000;
+const BROKEN_LISTED_MAX: usize = 1000;
 /// Few markers are in flight, so that the check does not overload a slow system.
 const IN_FLIGHT_MAX: usize = 32;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(180);
@@ -36,8 +36,13 @@ const MARKERS_PER_MEMBER: usize = 8;
 const MARKERS_PER_NODE: usize = 48;
 /// A marker that is not sent again may have to wait for the system's own redelivery.
 const REDELIVERY_PATIENCE: Duration = Duration::from_secs(40);
+/// If the system may lose messages, a consumer group gets this many markers for each member. A member counts as deaf if it
+/// gets none while at least half its share is lost.
+const LOSSY_MARKERS_PER_MEMBER: usize = 16;
 /// Further members of a topic send a marker too, as long as that takes at most this many deliveries in total.
 const DELIVERIES_MAX: usize = 2000;
+/// The check of offline delivery considers this many senders of each inbox.
+const OFFLINE_SENDERS_MAX: usize = 32;
 
 /// Sends a marker to each connected session, from one of its senders. In small topics, each member sends one.
 pub(super) async fn check_sessions(shared: &Arc<Shared>) {
@@ -55,6 +60,123 @@ pub(super) async fn check_sessions(shared: &Arc<Shared>) {
     let paths = shared.population.used_inboxes().flat_map(|(_, inbox)| paths_to(inbox));
     let paths = sample(shared, paths.collect(), "inboxes");
     check(shared, PathKind::ToSession, paths, 0).await;
+}
+
+/// Finds a member of a consumer group whose messages vanish, in a system that may lose messages. A lost marker alone shows
+/// nothing there, and neither does an idle member, because the system chooses who gets a message.
+pub(super) async fn check_group_members(shared: &Arc<Shared>) {
+    let population = &shared.population;
+    let group = |slot: usize| population.members[slot].group.clone();
+    let is_connected = |slot: &usize| shared.states[*slot].link().is_some();
+    let path_to = |inbox: &Inbox| {
+        let groups = BTreeSet::from_iter(inbox.subscribers.iter().copied().filter(|slot| group(*slot).len() > 1));
+        let sender = inbox.senders.iter().copied().find(is_connected)?;
+        (!groups.is_empty()).then(|| Path::new(sender, groups))
+    };
+    let paths = Vec::from_iter(population.used_inboxes().filter_map(|(_, inbox)| path_to(inbox)));
+    if paths.is_empty() || !shared.sessions.allows_loss() {
+        return;
+    }
+    let paths = sample(shared, paths, "consumer groups");
+    let received = |slot: usize| shared.states[slot].markers_received.load(Ordering::Relaxed);
+    let members = paths.iter().flat_map(Path::recipients).flat_map(group);
+    let before = BTreeMap::from_iter(members.map(|slot| (slot, received(slot))));
+    let markers = |path: &Path| copies(path, largest_group(shared, path) * LOSSY_MARKERS_PER_MEMBER);
+    let markers = Vec::from_iter(paths.iter().flat_map(markers));
+    let (count, limits) = (markers.len(), limits(shared, markers::PATIENCE));
+    let unfinished = markers::test_all(shared, markers, limits).await;
+    let mut lost = BTreeMap::<usize, Vec<&Path>>::new();
+    for path in unfinished.iter().filter(|path| path.is_acknowledged) {
+        for recipient in path.recipients() {
+            lost.entry(recipient).or_default().push(path);
+        }
+    }
+    lost.retain(|_, lost| 2 * lost.len() >= LOSSY_MARKERS_PER_MEMBER);
+    let mut broken = Vec::new();
+    for (recipient, lost) in lost {
+        let deaf = group(recipient).filter(|slot| is_connected(slot) && received(*slot) == before[slot]);
+        broken.extend(deaf.map(|slot| BrokenPath {
+            device: population.members[slot].session.device,
+            to: shared.node_name(shared.node_of(slot)).map(str::to_owned),
+            error: format!("this member got no marker, and its consumer group lost {}", lost.len()),
+            ..describe_recipient(shared, lost[0], slot)
+        }));
+    }
+    let unsent = unfinished.iter().filter(|path| !path.is_acknowledged).count();
+    record(
+        shared,
+        PathKind::ToGroupMember,
+        count - unfinished.len(),
+        unsent,
+        broken,
+    );
+}
+
+/// Sends markers to sessions while they are offline, if the load did so and the system must not lose messages. A later fault
+/// may have broken what kept those messages.
+pub(super) async fn check_offline_delivery(shared: &Arc<Shared>) {
+    if shared.sessions.allows_loss() || !shared.has_sent_to_offline.load(Ordering::Relaxed) {
+        return;
+    }
+    let (mut paths, offline) = offline_paths(shared);
+    for slot in &offline {
+        let state = &shared.states[*slot];
+        *lock(&state.pinned_node) = shared.node_of(*slot);
+        state.is_kept_offline.send_replace(true);
+        state.log_in_again.notify_one();
+    }
+    let clock = shared.engine.clock;
+    let deadline = clock.now().plus(LOGIN_TIMEOUT);
+    while clock.now() < deadline && offline.iter().any(|slot| shared.states[*slot].link().is_some()) {
+        clock.sleep(POLL_INTERVAL).await;
+    }
+    for path in &mut paths {
+        path.is_final = true;
+        path.error = Some("not sent".to_owned());
+        while path.error.is_some() && clock.now() < deadline {
+            path.error = path.send_ahead(shared).await.err();
+            if path.error.is_some() {
+                clock.sleep(4 * POLL_INTERVAL).await;
+            }
+        }
+    }
+    for slot in &offline {
+        shared.states[*slot].is_kept_offline.send_replace(false);
+    }
+    let unsent = paths.extract_if(.., |path| path.error.is_some()).count();
+    check(shared, PathKind::ToOfflineSession, paths, unsent).await;
+}
+
+/// Returns one path for each kind of traffic and each pair of nodes, and the sessions that must be offline for those paths.
+/// None of these sessions is the sender of a path.
+fn offline_paths(shared: &Shared) -> (Vec<Path>, BTreeSet<usize>) {
+    let is_connected = |slot: &usize| shared.states[*slot].link().is_some();
+    let (mut paths, mut covered) = (Vec::new(), BTreeSet::new());
+    let (mut offline, mut online) = (BTreeSet::new(), BTreeSet::new());
+    for (_, inbox) in shared.population.used_inboxes() {
+        let traffic = (inbox.is_topic, shared.client.shard_of(&inbox.address));
+        let senders = inbox
+            .senders
+            .iter()
+            .copied()
+            .filter(is_connected)
+            .take(OFFLINE_SENDERS_MAX);
+        for sender in senders {
+            for &recipient in &inbox.subscribers {
+                let mut members = shared.population.members[recipient].group.clone();
+                let is_free = |slot: usize| slot != sender && !online.contains(&slot) && is_connected(&slot);
+                if !offline.contains(&sender)
+                    && members.all(is_free)
+                    && covered.insert((traffic.clone(), shared.node_of(sender), shared.node_of(recipient)))
+                {
+                    online.insert(sender);
+                    offline.extend(shared.population.members[recipient].group.clone());
+                    paths.push(Path::new(sender, [recipient].into()).without_resends());
+                }
+            }
+        }
+    }
+    (paths, offline)
 }
 
 /// Sends markers from each serving node to each: between the monitors, and between users who return to their first node.
@@ -159,13 +281,17 @@ fn sample(shared: &Shared, mut paths: Vec<Path>, what: &str) -> Vec<Path> {
     paths
 }
 
+/// Returns the number of members of the largest consumer group that `path` leads to, or 1.
+fn largest_group(shared: &Shared, path: &Path) -> usize {
+    let members = |slot: &usize| shared.population.members[*slot].group.len();
+    path.recipients().iter().map(members).max().unwrap_or(1)
+}
+
 /// Repeats a path to a consumer group, so that each member is likely to get a marker.
 fn for_each_member(shared: &Shared, path: Path) -> Vec<Path> {
-    let members = |slot: &usize| shared.population.members[*slot].group.len();
-    let members = path.recipients().iter().map(members).max().unwrap_or(1);
-    match members {
-        1 => vec![path],
-        _ => repeat(shared, path, members * MARKERS_PER_MEMBER),
+    match largest_group(shared, &path) {
+        members if members > 1 && !path.is_acknowledged => repeat(shared, path, members * MARKERS_PER_MEMBER),
+        _ => vec![path],
     }
 }
 
@@ -175,6 +301,10 @@ fn repeat(shared: &Shared, path: Path, count: usize) -> Vec<Path> {
     if shared.sessions.allows_loss() {
         return vec![path];
     }
+    copies(&path, count)
+}
+
+fn copies(path: &Path, count: usize) -> Vec<Path> {
     let copy = |_| Path::new(path.sender, path.recipients()).without_resends();
     (0..count).map(copy).collect()
 }
@@ -187,41 +317,64 @@ async fn check(shared: &Arc<Shared>, kind: PathKind, paths: Vec<Path>, undecided
         true => markers::PATIENCE,
         false => REDELIVERY_PATIENCE,
     };
-    let (engine, count) = (&shared.engine, paths.len());
-    let limits = Limits {
-        patience: patience.max(3 * shared.timeout),
-        deadline: engine.clock.now().plus(CHECK_TIMEOUT),
-        in_flight: IN_FLIGHT_MAX,
-    };
+    let (engine, count, limits) = (&shared.engine, paths.len(), limits(shared, patience));
     let unfinished = markers::test_all(shared, paths, limits).await;
     // While markers still arrive, the missing ones may only be slow.
     let has_given_up = engine.clock.now().since(shared.markers.last_arrival()) >= limits.patience;
     let failed = unfinished.iter().filter(|path| has_given_up && path.error.is_some());
-    let broken = failed.clone().flat_map(|path| describe(shared, path));
-    engine.recorder.record(Event::custom(PathsChecked {
-        system: engine.system.clone(),
-        at: engine.clock.now(),
+    let undecided = undecided + unfinished.len() - failed.clone().count();
+    let describe = |path: &Path| {
+        Vec::from_iter(
+            path.recipients()
+                .into_iter()
+                .map(|slot| describe_recipient(shared, path, slot)),
+        )
+    };
+    record(
+        shared,
         kind,
-        working: (count - unfinished.len()) as u64,
-        undecided: (undecided + unfinished.len() - failed.count()) as u64,
-        broken: broken.take(BROKEN_LISTED_MAX).collect(),
+        count - unfinished.len(),
+        undecided,
+        failed.flat_map(describe),
+    );
+}
+
+fn limits(shared: &Shared, patience: Duration) -> Limits {
+    Limits {
+        patience: patience.max(3 * shared.timeout),
+        deadline: shared.engine.clock.now().plus(CHECK_TIMEOUT),
+        in_flight: IN_FLIGHT_MAX,
+    }
+}
+
+pub(super) fn record(
+    shared: &Shared,
+    kind: PathKind,
+    working: usize,
+    undecided: usize,
+    broken: impl IntoIterator<Item = BrokenPath>,
+) {
+    shared.engine.recorder.record(Event::custom(PathsChecked {
+        system: shared.engine.system.clone(),
+        at: shared.engine.clock.now(),
+        kind,
+        working: working as u64,
+        undecided: undecided as u64,
+        broken: broken.into_iter().take(BROKEN_LISTED_MAX).collect(),
     }));
 }
 
-/// Describes each recipient that the markers of `path` did not reach.
-fn describe(shared: &Shared, path: &Path) -> Vec<BrokenPath> {
+/// Describes a recipient that the markers of `path` did not reach.
+fn describe_recipient(shared: &Shared, path: &Path, slot: usize) -> BrokenPath {
     let population = &shared.population;
     let node = |slot| shared.node_name(shared.node_of(slot)).map(str::to_owned);
-    let broken = |slot: usize| {
-        let (member, (user, device)) = (&population.members[slot], population.identity(slot));
-        BrokenPath {
-            inbox: population.inboxes[member.inbox].log.clone(),
-            user,
-            device,
-            from: node(path.sender),
-            to: node(slot).filter(|_| member.group.len() == 1),
-            error: path.error.clone().unwrap_or_default(),
-        }
-    };
-    path.recipients().into_iter().map(broken).collect()
+    let (member, (user, device)) = (&population.members[slot], population.identity(slot));
+    BrokenPath {
+        inbox: population.inboxes[member.inbox].log.clone(),
+        user,
+        device,
+        from: node(path.sender),
+        to: node(slot).filter(|_| member.group.len() == 1),
+        error: path.error.clone().unwrap_or_default(),
+    }
 }

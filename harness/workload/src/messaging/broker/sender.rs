@@ -108,7 +108,12 @@ async fn send(shared: &Shared, (slot, inbox): (usize, usize), intent: &Intent, m
                 .register(intent.id, intent.intended, sessions.map(session_number));
         });
         let node = shared.node_name(link.node).inspect(|node| route.set_node(node));
+        let mut recipients = shared.population.inboxes[inbox].subscribers.iter();
+        let offline = recipients.find(|slot| shared.is_offline(**slot));
         let result = shared.sessions.send(link.connection, message, policy.timeout).await;
+        if result.is_ok() && offline.is_some_and(|slot| shared.is_offline(*slot)) {
+            shared.has_sent_to_offline.store(true, Ordering::Relaxed);
+        }
         let answered_by = node.filter(|_| result.is_ok()).map(str::to_owned);
         AttemptResult { result, answered_by }
     };

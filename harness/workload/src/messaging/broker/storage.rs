@@ -8,23 +8,22 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{BrokenPath, Event, PathKind, PathsChecked, ReadBack, ReadItem},
+    history::{BrokenPath, PathKind, ReadBack, ReadItem},
 };
 
 use super::{
     POLL_INTERVAL, Shared,
-    markers::{self, Acknowledged, Path},
-    paths::BROKEN_LISTED_MAX,
+    markers::{self, Acknowledged},
+    paths,
 };
-use crate::{ReadBackSummary, read_back};
+use crate::{
+    ReadBackSummary,
+    read_back::{self, ReplicaReader},
+};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a delivered marker may take to appear in a read.
-const STORE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same at the end of the run, where a missing marker is a violation.
-const FINAL_STORE_TIMEOUT: Duration = Duration::from_secs(15);
-/// A queue removes a message once it is acknowledged. The read waits this long, so that it does not find the marker first.
-const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(200);
+/// How long a final marker may take to appear in a read.
+const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 
 fn is_marker(found: &ReadItem) -> bool {
     found.item >= Some(markers::FIRST)
@@ -35,32 +34,6 @@ async fn read(shared: &Shared, inbox: usize) -> Result<Vec<ReadItem>, String> {
     let timed_out = format!("no result within {READ_TIMEOUT:?}");
     let read = || shared.sessions.read(address);
     read_back::retry(shared.engine.clock, READ_TIMEOUT, timed_out, read).await
-}
-
-/// Returns whether the client's reads cover inboxes. They do not if a delivered marker is missing from them, as with a
-/// client that reads only the keys of a `put` load. Every message would otherwise count as lost.
-pub(super) async fn covers_inboxes(shared: Arc<Shared>) -> bool {
-    let (clock, inbox) = (shared.engine.clock, &shared.population.inboxes[0]);
-    let path = Path::new(inbox.senders[0], [inbox.subscribers[0]].into());
-    let undelivered = markers::test_all(&shared, vec![path], markers::Limits::patience(markers::PATIENCE)).await;
-    if !undelivered.is_empty() {
-        return true;
-    }
-    clock.sleep(ACKNOWLEDGEMENT_DELAY).await;
-    let deadline = clock.now().plus(STORE_TIMEOUT);
-    // A read that fails says nothing, and the final read reports it.
-    while read(&shared, 0).await.is_ok_and(|found| !found.iter().any(is_marker)) {
-        if clock.now() >= deadline {
-            let text = format!(
-                "the driver's `read` does not return the messages of the inbox {}, so only delivery is checked",
-                inbox.address
-            );
-            shared.warn(text);
-            return false;
-        }
-        clock.sleep(POLL_INTERVAL).await;
-    }
-    true
 }
 
 /// Reads an inbox, and waits for the `expected` markers to appear in it. Removes those from `expected` that do.
@@ -81,9 +54,16 @@ async fn read_with_markers(
     }
 }
 
-/// Records the acknowledged markers that are `missing` from the reads, out of `count`.
-fn record_markers(shared: &Shared, count: usize, missing: &[Acknowledged]) {
-    let broken = missing.iter().take(BROKEN_LISTED_MAX).map(|it| {
+/// What the reads showed about the final markers. A marker whose inbox could not be read is in neither field.
+#[derive(Default)]
+struct MarkerResults {
+    stored: usize,
+    missing: Vec<Acknowledged>,
+}
+
+/// Records the results for `count` acknowledged markers.
+fn record_markers(shared: &Shared, count: usize, MarkerResults { stored, missing }: &MarkerResults) {
+    let broken = missing.iter().map(|it| {
         let (user, device) = shared.population.identity(it.sender);
         BrokenPath {
             inbox: shared.population.inboxes[it.inbox].log.clone(),
@@ -94,14 +74,13 @@ fn record_markers(shared: &Shared, count: usize, missing: &[Acknowledged]) {
             error: "acknowledged but not stored".to_owned(),
         }
     });
-    shared.engine.recorder.record(Event::custom(PathsChecked {
-        system: shared.engine.system.clone(),
-        at: shared.engine.clock.now(),
-        kind: PathKind::IntoStorage,
-        working: (count - missing.len()) as u64,
-        undecided: 0,
-        broken: broken.collect(),
-    }));
+    paths::record(
+        shared,
+        PathKind::IntoStorage,
+        *stored,
+        count - stored - missing.len(),
+        broken,
+    );
 }
 
 /// Reads and records every inbox that a load writes to. Unless the system may lose messages, the final markers must be there
@@ -113,16 +92,22 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
             expected.entry(marker.inbox).or_default().push(marker);
         }
     }
-    let (count, missing) = (expected.values().map(Vec::len).sum(), Arc::new(Mutex::new(Vec::new())));
-    let deadline = shared.engine.clock.now().plus(FINAL_STORE_TIMEOUT);
+    let count = expected.values().map(Vec::len).sum();
+    let results = Arc::new(Mutex::new(MarkerResults::default()));
+    let replicas = ReplicaReader::new(&shared.engine, &shared.client);
+    let deadline = shared.engine.clock.now().plus(STORE_TIMEOUT);
     let mut read_inbox = |inbox: usize| {
-        let (shared, missing) = (Arc::clone(&shared), Arc::clone(&missing));
+        let (shared, results, replicas) = (Arc::clone(&shared), Arc::clone(&results), Arc::clone(&replicas));
         let mut expected = expected.remove(&inbox).unwrap_or_default();
         async move {
-            let began = shared.engine.clock.now();
+            let (began, count) = (shared.engine.clock.now(), expected.len());
             let found = read_with_markers(&shared, inbox, &mut expected, deadline).await;
-            lock(&missing).extend(expected.into_iter().filter(|_| found.is_ok()));
-            ReadBack {
+            if found.is_ok() {
+                let mut results = lock(&results);
+                results.stored += count - expected.len();
+                results.missing.extend(expected);
+            }
+            let read = ReadBack {
                 began,
                 ended: shared.engine.clock.now(),
                 system: shared.engine.system.clone(),
@@ -131,11 +116,18 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
                 after: None,
                 items: found.into_iter().flatten().filter(|it| !is_marker(it)).collect(),
                 changes: Vec::new(),
-            }
+            };
+            let address = &shared.population.inboxes[inbox].address;
+            replicas.compare(&read, address, READ_TIMEOUT).await;
+            read
         }
     };
     let reads = Vec::from_iter(shared.population.used_inboxes().map(|(index, _)| read_inbox(index)));
     let summary = read_back::read_logs(&shared.engine.recorder, reads).await;
-    record_markers(&shared, count, &lock(&missing));
+    record_markers(&shared, count, &lock(&results));
+    if summary.complete > 0 && summary.items == 0 {
+        let text = "the driver's `read` found every inbox empty; if it cannot read inboxes, set `reads_only_logs`";
+        shared.warn(text.to_owned());
+    }
     summary
 }
