@@ -4,6 +4,7 @@
 //! `FIREDRILL_SEEDS=FROM..TO` replaces the first 40 seeds. The rare seeds always run. A failure prints its seed, script and scenario.
 
 mod election;
+mod in_memory;
 mod registers;
 mod script;
 mod sessions;
@@ -23,7 +24,7 @@ use firedrill::{
     check::Verdict,
     controller::{Controller, RunOutcome, RunResults, StartRequest},
     history::{self, Event, Phase},
-    recovery::Measurement,
+    recovery::{Measurement, Row},
     report::BudgetVerdict,
 };
 use script::{Effect, Kind, Log, METRICS, Scope, Script, Truth, fault_id};
@@ -36,6 +37,28 @@ const RARE_SEEDS: [u64; 34] = [
     92, 149, 377, 386, 431, 466, 506, 602, 605, 635, 674, 703, 805, 996, 1007, 1196, 1256, 1292, 1412, 1607, 2030,
     2100, 2155, 2288, 2397, 2580, 2947, 3582, 3599, 6414, 6678, 8174, 9338, 9601,
 ];
+
+/// The metrics of a row agree with each other, as docs/recovery-time.md describes. `latency` is the limit in milliseconds.
+fn check_relations(rows: &[Row], latency: f64, problems: &mut Vec<String>) {
+    for row in rows.iter().filter(|row| row.time_to_recover_ms.value() > Some(0.0)) {
+        let recovered = row.time_to_recover_ms;
+        // An outage ends when the first good operation is scheduled, and a first success when that operation ends.
+        for (name, margin) in [
+            ("time_to_impact", latency),
+            ("time_to_first_success", latency),
+            ("time_to_recover_after_heal", 0.0),
+            ("downtime", 0.0),
+        ] {
+            let other = *row.metric(name).unwrap();
+            if other.low() > recovered.high().map(|high| high + margin) {
+                let (class, fault) = (row.class, &row.fault);
+                problems.push(format!(
+                    "{class}[{fault}].{name} is {other:?}, but time_to_recover is {recovered:?}"
+                ));
+            }
+        }
+    }
+}
 
 struct Run {
     script: Script,
@@ -145,34 +168,6 @@ impl Run {
                 let with_bound = |ms| Measurement::symmetric(ms, gaps.bound_ms);
                 check("client_gap max", with_bound(gaps.max_ms), Some(longest));
                 check("client_gap p50", with_bound(gaps.p50_ms), median);
-            }
-        }
-    }
-
-    /// The metrics of a row agree with each other, as docs/recovery-time.md describes.
-    fn check_relations(&self, problems: &mut Vec<String>) {
-        for row in self
-            .results
-            .rows
-            .iter()
-            .filter(|row| row.time_to_recover_ms.value() > Some(0.0))
-        {
-            let recovered = row.time_to_recover_ms;
-            // An outage ends when the first good operation is scheduled, and a first success when that operation ends.
-            let latency = self.script.limit();
-            for (name, margin) in [
-                ("time_to_impact", latency),
-                ("time_to_first_success", latency),
-                ("time_to_recover_after_heal", 0.0),
-                ("downtime", 0.0),
-            ] {
-                let other = *row.metric(name).unwrap();
-                if other.low() > recovered.high().map(|high| high + margin) {
-                    let (class, fault) = (row.class, &row.fault);
-                    problems.push(format!(
-                        "{class}[{fault}].{name} is {other:?}, but time_to_recover is {recovered:?}"
-                    ));
-                }
             }
         }
     }
@@ -304,7 +299,7 @@ async fn check_seeds(first: usize) {
             let mut problems = Vec::new();
             run.check_metrics(&mut problems);
             run.check_details(&mut problems);
-            run.check_relations(&mut problems);
+            check_relations(&run.results.rows, run.script.limit(), &mut problems);
             run.check_counts(&mut problems);
             run.check_load(&mut problems);
             run.check_verdict(&mut problems);

@@ -1,26 +1,23 @@
-//! The register workload against a store in memory, of which one replica may come back without its older keys.
+//! The register and put workloads against a store in memory, of which one replica may come back without its older keys.
 
 use std::{
     collections::BTreeMap,
-    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use firedrill::{
-    backend::{Backend, NodeSpec},
-    base::{RunClock, lock},
+    base::{Nanos, RunClock, lock},
     check::Verdict,
-    history::{Class, RegisterCall, RegisterReply},
+    history::{Class, ReadItem, RegisterCall, RegisterReply},
     register_system,
     scenario::{Findings, SystemEntry, SystemInfo, SystemSettings, Systems},
-    system::{System, SystemError, WorkloadContext},
-    target::Topology,
     workload::{
-        Balancer, LoadSpec, ReadMode, Route, Workload,
-        client::{AttemptResult, CallFailure, OpClient, RegisterRequest},
+        Balancer, ReadMode, Route, Workload, WorkloadError,
+        client::{AttemptResult, CallFailure, OpClient, Put, RegisterRequest},
         items::{ItemConfig, ItemWorkload},
+        payload,
     },
 };
 use rand::{RngExt as _, SeedableRng as _};
@@ -29,12 +26,12 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::sessions::run_scenario;
+use crate::in_memory::{InMemory, Model, run_scenario};
 
 /// A key counts as old once it has not been written for this long. The load has replaced it by then.
 const OLD_AFTER: Duration = Duration::from_secs(3);
 
-/// What a replica does when it is asked for an old key.
+/// What a replica does when it is asked for an old key, or for a log with old items.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 enum OldKeys {
     Kept,
@@ -55,7 +52,9 @@ struct Store {
     balancer: Balancer,
     clock: RunClock,
     /// The value of each key, and when it was written.
-    values: Mutex<BTreeMap<String, (u64, firedrill::base::Nanos)>>,
+    values: Mutex<BTreeMap<String, (u64, Nanos)>>,
+    /// The items of each log, and when each was written.
+    logs: Mutex<BTreeMap<String, Vec<(ReadItem, Nanos)>>>,
 }
 
 #[async_trait]
@@ -95,6 +94,47 @@ impl OpClient for Store {
         AttemptResult::ok(reply, None)
     }
 
+    async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
+        let pick = self.balancer.pick(route).unwrap();
+        self.clock.sleep(Duration::from_millis(1)).await;
+        let mut logs = lock(&self.logs);
+        let log = logs.entry(put.log.clone()).or_default();
+        let (position, hash) = (log.len() as u64 + 1, payload::hash(&put.body));
+        log.push((
+            ReadItem {
+                position,
+                author: 0,
+                item: Some(put.item),
+                hash,
+            },
+            self.clock.now(),
+        ));
+        pick.succeeded();
+        AttemptResult::ok(Some(position), None)
+    }
+
+    async fn read(&self, log: &str, _: Duration) -> AttemptResult<Vec<ReadItem>> {
+        self.read_through((self.settings.afflicted + 1) % self.settings.copies, log)
+            .await
+    }
+
+    fn reads_through_nodes(&self) -> bool {
+        true
+    }
+
+    async fn read_through(&self, node: usize, log: &str) -> AttemptResult<Vec<ReadItem>> {
+        let mut items = lock(&self.logs).get(log).cloned().unwrap_or_default();
+        let age = |item: &(ReadItem, Nanos)| self.clock.now().since(item.1);
+        match self.settings.old_keys {
+            _ if node != self.settings.afflicted => {}
+            // A replica that lags has lost nothing.
+            OldKeys::Kept => items.retain(|it| age(it) > OLD_AFTER),
+            OldKeys::Forgotten => items.retain(|it| age(it) <= OLD_AFTER),
+            OldKeys::Refused => return AttemptResult::failed(CallFailure::refused("not loaded")),
+        }
+        AttemptResult::ok(items.into_iter().map(|it| it.0).collect(), None)
+    }
+
     async fn fence(&self, _: Duration) -> AttemptResult<()> {
         AttemptResult::ok((), None)
     }
@@ -113,63 +153,34 @@ register_system!(
     SystemInfo {
         name: "known_registers",
         description: "a store in memory",
-        loads: &[Class::Register],
-        build: |spec, _, _| Ok(Box::new(InMemory(
-            spec.kind.settings().expect("the plan has them"),
-            Topology::default()
-        ))),
+        loads: &[Class::Register, Class::Put],
+        build: |spec, _, _| Ok(InMemory::<Settings>::boxed(spec)),
         describe: |_| String::new(),
         node_main: None,
     }
 );
 
-struct InMemory(Settings, Topology);
+impl Model for Settings {
+    const KIND: &'static str = "known_registers";
 
-#[async_trait]
-impl System for InMemory {
-    fn name(&self) -> &str {
-        "main"
-    }
-
-    fn kind(&self) -> &'static str {
-        "known_registers"
-    }
-
-    fn topology(&self) -> &Topology {
-        &self.1
-    }
-
-    async fn layout(&mut self, _: &dyn Backend, _: &Path) -> Result<(), SystemError> {
-        Ok(())
-    }
-
-    fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
-        Err(SystemError::Invalid(format!("{node} is not a process")))
-    }
-
-    fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
-        let store = Store {
-            settings: self.0.clone(),
-            balancer: Balancer::new((1..=self.0.copies).map(|it| format!("n{it}"))),
-            clock: context.clock,
+    fn client(&self, clock: RunClock) -> Arc<dyn OpClient> {
+        Arc::new(Store {
+            settings: self.clone(),
+            balancer: Balancer::new((1..=self.copies).map(|it| format!("n{it}"))),
+            clock,
             values: Mutex::default(),
-        };
-        Ok(Box::new(ItemWorkload::new(ItemConfig {
-            system: self.name().to_owned(),
-            number: context.number,
-            loads: loads.to_vec(),
-            client: Arc::new(store),
-            labels: BTreeMap::new(),
-            recorder: context.recorder,
-            clock: context.clock,
-            streams: context.streams,
-        })?))
+            logs: Mutex::default(),
+        })
+    }
+
+    fn workload(config: ItemConfig) -> Result<Box<dyn Workload>, WorkloadError> {
+        Ok(Box::new(ItemWorkload::new(config)?))
     }
 }
 
 #[tokio::test]
 async fn replica_without_its_old_keys_never_passes() {
-    for seed in 0..12 {
+    for seed in 0..18 {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let replicas = rng.random_range(2..6);
         let (old_keys, expected_exit) =
@@ -178,16 +189,25 @@ async fn replica_without_its_old_keys_never_passes() {
             "kind": "known_registers", "nodes": replicas, "copies": replicas,
             "afflicted": rng.random_range(0..replicas), "old_keys": old_keys,
         });
-        let load = json!({ "register": { "keys": rng.random_range(1..3), "operations_per_key": 15 }, "rate": "60/s" });
+        let keys = rng.random_range(1..3);
+        let (class, settings, check) = match seed % 2 {
+            0 => (
+                "register",
+                json!({ "keys": keys, "operations_per_key": 15 }),
+                "linearizable",
+            ),
+            _ => ("put", json!({ "keys": keys }), "node-recovery"),
+        };
+        let load = json!({ class: settings, "rate": "60/s" });
         let scenario = json!({
             "version": 2, "name": "registers", "description": "Registers.", "seed": seed, "system": system, "load": [load],
-            "steady_state": { "for": "3s", "timeout": "6s", "require": ["register.success >= 99%"] },
+            "steady_state": { "for": "3s", "timeout": "6s", "require": [format!("{class}.success >= 99%")] },
         });
         let dir = tempfile::tempdir().unwrap();
         let outcome = run_scenario(scenario.to_string(), dir.path()).await;
         assert_eq!(outcome.exit_code, expected_exit, "{system}: {:?}", outcome.reasons);
         let mut findings = outcome.results.as_ref().unwrap().findings.iter();
-        let verdict = findings.find(|it| it.name == "linearizable").unwrap().verdict;
+        let verdict = findings.find(|it| it.name == check).unwrap().verdict;
         assert_eq!(verdict == Verdict::Fail, old_keys == OldKeys::Forgotten, "{system}");
     }
 }

@@ -4,29 +4,28 @@ mod generated;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
     sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
 use async_trait::async_trait;
 use firedrill::{
-    backend::{Backend, Capability, NodeSpec},
+    backend::Capability,
     base::{Exit, RunClock, lock},
     check::Verdict,
-    controller::{Controller, RunOutcome, StartRequest},
+    controller::RunOutcome,
     fault::{
         BoxError, FaultContext, FaultGroup, FaultKind, FaultKindInfo, Footprint, ResolveContext, ResolvedFault,
         SpecError, Toggle, register_fault,
     },
-    history::{Class, ReadItem},
+    history::{Class, FaultScope, GroupStatus, NodeStatus, ReadItem},
     recovery::Measurement,
     register_system,
     scenario::{Findings, SystemEntry, SystemInfo, SystemSettings, Systems},
-    system::{System, SystemError, WorkloadContext, capability},
-    target::Topology,
+    system::capability,
+    target::{Topology, TopologyNode},
     workload::{
-        Balancer, LoadSpec, Workload,
+        Balancer, Workload, WorkloadError,
         client::{AttemptResult, CallFailure, OpClient, Put},
         items::ItemConfig,
         messaging::{self, ConnectionEvent, EventSink, MessagingWorkload, Session, SessionClient},
@@ -38,6 +37,8 @@ use rand_chacha::ChaCha8Rng;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+
+use crate::in_memory::{InMemory, Model, run_scenario};
 
 /// The number of nodes that accept logins.
 const NODES: usize = 3;
@@ -92,6 +93,20 @@ enum Bug {
     DropsLarge(usize),
     /// This user can send nothing after logging in again.
     MuteAfterLogin(usize),
+    /// Every delivery waits while a node is down.
+    WaitsForCrashedNode,
+    /// Once a crashed node has returned, the messages for offline sessions are dropped.
+    ForgetsOfflineAfterCrash,
+    /// After a crash, this node drops the messages for the inboxes of the last shard.
+    LosesShard(usize),
+    /// This node returns from a crash without its copy of the stored messages.
+    ReturnsEmpty(usize),
+    /// No message is ever stored.
+    StoresNothing,
+    /// Once a crashed node has returned, the messages for one member of each consumer group vanish.
+    DropsOneMemberAfterCrash,
+    /// Every twentieth message is dropped, and the first member of each consumer group gets all the others.
+    IsLossyWithIdleMembers,
 }
 
 /// What a broker can do besides delivering.
@@ -101,6 +116,10 @@ struct Features {
     passive_nodes: usize,
     read: Read,
     claims_atomic_fan_out: bool,
+    /// The node with a shard's index leads that shard, which takes no sends while that node is down. With 0, the nodes
+    /// report no status.
+    shards: usize,
+    has_subscription_leaders: bool,
 }
 
 /// What the client's read returns.
@@ -108,9 +127,9 @@ struct Features {
 enum Read {
     #[default]
     Missing,
-    /// It knows only the keys of `put` loads.
-    Nothing,
     History,
+    /// The same, and each node can be asked for its own copy.
+    Replicas,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -123,6 +142,9 @@ struct Settings {
     order: String,
     #[serde(default)]
     features: Features,
+    /// The name of a broker without which this one refuses every send.
+    #[serde(default)]
+    needs: Option<String>,
 }
 
 type Key = (String, u32);
@@ -158,8 +180,11 @@ struct State {
     history: BTreeMap<String, Vec<Vec<u8>>>,
     /// The acknowledged messages of the load that were erased from `history`.
     erased: u64,
+    /// The length of each inbox's history at the crash.
+    stored_at_crash: BTreeMap<String, usize>,
     /// Counts the sends for [`Bug::DropsSome`].
     sent_after_crash: u64,
+    sent: u64,
     /// The inboxes that the load has written to.
     used: BTreeSet<String>,
     /// The logins that a passive node refused, by user.
@@ -175,6 +200,10 @@ impl State {
 /// Returns the number in a name such as `u7`.
 fn number(user: &str) -> usize {
     user[1..].parse().unwrap()
+}
+
+fn shard_name(shard: usize) -> String {
+    format!("shard:{shard}")
 }
 
 /// Returns whether a body is the load's, and not a marker.
@@ -201,6 +230,10 @@ impl Broker {
         self.settings.bug == bug && (self.settings.from_start || self.clock.now().as_millis_f64() > 8000.0)
     }
 
+    fn shard_of(&self, inbox: &str) -> Option<usize> {
+        number(inbox).checked_rem(self.settings.features.shards)
+    }
+
     fn flush(&self, mailbox: &mut Mailbox) {
         let Some((connection, _)) = mailbox.link.filter(|_| !mailbox.is_paused) else {
             return;
@@ -219,7 +252,11 @@ impl Broker {
         while !self.has(Bug::Trickles) || self.clock.now().as_millis_f64() < lock(&self.state).last_sent_ms + 1800.0 {
             self.clock.sleep(LOGIN).await;
         }
-        for mailbox in lock(&self.state).mailboxes.values_mut() {
+        self.release_held(&mut lock(&self.state));
+    }
+
+    fn release_held(&self, state: &mut State) {
+        for mailbox in state.mailboxes.values_mut() {
             mailbox.queue.append(&mut mailbox.held);
             self.flush(mailbox);
         }
@@ -283,7 +320,20 @@ impl SessionClient for Broker {
 
     async fn send(&self, connection: u64, put: &Put, _: Duration) -> Result<(), CallFailure> {
         self.clock.sleep(Duration::from_millis(1)).await;
-        let state = &mut *lock(&self.state);
+        let needed = self
+            .settings
+            .needs
+            .as_ref()
+            .map(|name| Arc::clone(&lock(&BROKERS)[name]));
+        if needed.is_some_and(|it| !lock(&it.state).down.is_empty()) {
+            return Err(CallFailure::refused("the other broker is down"));
+        }
+        let (state, shard) = (&mut *lock(&self.state), self.shard_of(&put.log));
+        if shard.is_some_and(|leader| state.down.contains(&leader)) {
+            return Err(CallFailure::refused("no leader"));
+        }
+        let (is_down, has_returned) = (!state.down.is_empty(), state.has_crashed && state.down.is_empty());
+        let is_last_shard = shard.is_some_and(|it| it + 1 == self.settings.features.shards);
         let own = |(key, it): (&Key, &Mailbox)| Some((key.0.clone(), it.link.filter(|link| link.0 == connection)?.1));
         let (sender, from) = state
             .mailboxes
@@ -316,7 +366,9 @@ impl SessionClient for Broker {
         let is_skipped = has_crashed
             && ((self.has(Bug::DropsSome(from)) && state.sent_after_crash.is_multiple_of(10))
                 || (self.has(Bug::DropsLarge(from)) && put.body.len() > 100));
-        if !(fails || (has_crashed && self.has(Bug::StopsStoring(from)))) {
+        state.sent += 1;
+        let is_unlucky = state.sent.is_multiple_of(20) && self.has(Bug::IsLossyWithIdleMembers);
+        if !(fails || self.has(Bug::StoresNothing) || (has_crashed && self.has(Bug::StopsStoring(from)))) {
             state
                 .history
                 .entry(put.log.clone())
@@ -327,7 +379,7 @@ impl SessionClient for Broker {
         let member = state
             .rng
             .get_or_insert_with(|| ChaCha8Rng::seed_from_u64(0))
-            .random_range(1..=3);
+            .random_range(1..=if self.has(Bug::IsLossyWithIdleMembers) { 1 } else { 3 });
         for ((user, device), mailbox) in &mut state.mailboxes {
             if mailbox.is_member && *device != member && !self.has(Bug::IgnoresGroups) {
                 continue;
@@ -339,7 +391,9 @@ impl SessionClient for Broker {
                 continue;
             }
             let is_dropped = match mailbox.link {
-                _ if is_skipped => true,
+                _ if is_skipped || is_unlucky => true,
+                _ if has_returned && self.has(Bug::DropsOneMemberAfterCrash) && *device == 3 => true,
+                Some((_, to)) if has_returned && is_last_shard && self.has(Bug::LosesShard(to)) => true,
                 _ if mailbox.logins > 1 && self.has(Bug::DeafAfterLogin(number(user))) => true,
                 Some((_, to)) if has_crashed && self.has(Bug::LosesDirection([from, to])) => true,
                 Some((_, to)) if has_crashed && is_topic && self.has(Bug::LosesTopics(to)) => true,
@@ -347,12 +401,13 @@ impl SessionClient for Broker {
                 _ if self.has(Bug::StarvesOne) && user == VICTIM => true,
                 _ if self.has(Bug::DropsOneMember) && *device == 3 => true,
                 Some((_, to)) => to != from && (self.has(Bug::DropsAcrossNodes) || (is_apart && to.min(from) == 0)),
-                None => self.has(Bug::ForgetsOffline),
+                None => self.has(Bug::ForgetsOffline) || (has_returned && self.has(Bug::ForgetsOfflineAfterCrash)),
             };
             let message = (sender.clone(), put.body.to_vec());
             if is_dropped {
                 state.dropped += u64::from(is_load);
             } else if (has_slow_consumer && self.has(Bug::WaitsForSlowConsumer))
+                || (is_down && self.has(Bug::WaitsForCrashedNode))
                 || (is_sampled
                     && (self.has(Bug::HoldsUntilLogin) || self.has(Bug::Trickles) || self.has(Bug::Reorders)))
             {
@@ -381,15 +436,16 @@ impl SessionClient for Broker {
         });
         let state = &mut *lock(&self.state);
         if self.has(Bug::WaitsForSlowConsumer) && !state.has_slow_consumer() {
-            for mailbox in state.mailboxes.values_mut() {
-                mailbox.queue.append(&mut mailbox.held);
-                self.flush(mailbox);
-            }
+            self.release_held(state);
         }
     }
 
     fn has_atomic_fan_out(&self) -> bool {
         self.settings.features.claims_atomic_fan_out
+    }
+
+    fn has_subscription_leaders(&self) -> bool {
+        self.settings.features.has_subscription_leaders
     }
 
     fn reads(&self) -> bool {
@@ -398,10 +454,7 @@ impl SessionClient for Broker {
 
     async fn read(&self, inbox: &str) -> Result<Vec<ReadItem>, CallFailure> {
         let state = lock(&self.state);
-        let stored = state
-            .history
-            .get(inbox)
-            .filter(|_| self.settings.features.read == Read::History);
+        let stored = state.history.get(inbox);
         let item = |(body, position): (&Vec<u8>, u64)| ReadItem {
             position,
             author: payload::author(body).unwrap(),
@@ -432,6 +485,25 @@ impl OpClient for Client {
         Some(Arc::clone(&self.0) as _)
     }
 
+    fn shards(&self) -> Vec<String> {
+        (0..self.0.settings.features.shards).map(shard_name).collect()
+    }
+
+    fn shard_of(&self, inbox: &str) -> String {
+        self.0.shard_of(inbox).map(shard_name).unwrap_or_default()
+    }
+
+    fn reads_through_nodes(&self) -> bool {
+        self.0.settings.features.read == Read::Replicas
+    }
+
+    async fn read_through(&self, node: usize, inbox: &str) -> AttemptResult<Vec<ReadItem>> {
+        let items = self.0.read(inbox).await.unwrap().into_iter();
+        let forgotten = lock(&self.0.state).stored_at_crash.get(inbox).copied();
+        let forgotten = forgotten.filter(|_| self.0.has(Bug::ReturnsEmpty(node)));
+        AttemptResult::ok(items.skip(forgotten.unwrap_or(0)).collect(), None)
+    }
+
     async fn fence(&self, _: Duration) -> AttemptResult<()> {
         AttemptResult::ok((), None)
     }
@@ -460,69 +532,72 @@ register_system!(
         name: "known_sessions",
         description: "a broker in memory",
         loads: &[Class::Send],
-        build: |spec, _, _| Ok(Box::new(InMemory(
-            spec.kind.settings().expect("the plan has them"),
-            Topology::default(),
-            spec.name.clone()
-        ))),
+        build: |spec, _, _| Ok(InMemory::<Settings>::boxed(spec)),
         describe: |_| String::new(),
         node_main: None,
     }
 );
 
-struct InMemory(Settings, Topology, String);
+impl Model for Settings {
+    const KIND: &'static str = "known_sessions";
 
-#[async_trait]
-impl System for InMemory {
-    fn name(&self) -> &str {
-        &self.2
-    }
-
-    fn kind(&self) -> &'static str {
-        "known_sessions"
-    }
-
-    fn topology(&self) -> &Topology {
-        &self.1
-    }
-
-    async fn layout(&mut self, _: &dyn Backend, _: &Path) -> Result<(), SystemError> {
-        Ok(())
-    }
-
-    fn node_spec(&self, node: &str) -> Result<NodeSpec, SystemError> {
-        Err(SystemError::Invalid(format!("{node} is not a process")))
-    }
-
-    fn extra_capabilities(&self) -> Vec<Capability> {
-        vec![capability::SESSIONS]
-    }
-
-    fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
+    fn client(&self, clock: RunClock) -> Arc<dyn OpClient> {
         let broker = Arc::new(Broker {
-            settings: self.0.clone(),
-            balancer: Balancer::new((1..=NODES + self.0.features.passive_nodes).map(|it| format!("n{it}"))),
-            clock: context.clock,
+            settings: self.clone(),
+            balancer: Balancer::new((1..=NODES + self.features.passive_nodes).map(|it| format!("n{it}"))),
+            clock,
             sink: OnceLock::new(),
             objection: OnceLock::new(),
             login: tokio::sync::Mutex::default(),
             state: Mutex::default(),
         });
-        if self.0.bug == Bug::Trickles {
+        if self.bug == Bug::Trickles {
             tokio::spawn(Arc::clone(&broker).trickle());
         }
-        lock(&BROKERS).insert(self.0.name.clone(), Arc::clone(&broker));
-        let service = messaging::Broker::new(ItemConfig {
-            system: self.name().to_owned(),
-            number: context.number,
-            loads: loads.to_vec(),
-            client: Arc::new(Client(broker)),
-            labels: BTreeMap::new(),
-            recorder: context.recorder,
-            clock: context.clock,
-            streams: context.streams,
-        })?;
-        Ok(Box::new(MessagingWorkload::new(service)?))
+        lock(&BROKERS).insert(self.name.clone(), Arc::clone(&broker));
+        Arc::new(Client(broker))
+    }
+
+    fn workload(config: ItemConfig) -> Result<Box<dyn Workload>, WorkloadError> {
+        Ok(Box::new(MessagingWorkload::new(messaging::Broker::new(config)?)?))
+    }
+
+    fn capabilities() -> Vec<Capability> {
+        vec![capability::SESSIONS]
+    }
+
+    fn topology(&self) -> Topology {
+        let (mut topology, names) = (Topology::default(), (1..=NODES).map(|it| format!("n{it}")));
+        for shard in 0..self.features.shards {
+            topology.nodes = names
+                .clone()
+                .map(|name| TopologyNode {
+                    name,
+                    zone: String::new(),
+                })
+                .collect();
+            topology.groups.insert(shard_name(shard), names.clone().collect());
+        }
+        topology
+    }
+
+    fn status(&self, node: &str) -> Option<NodeStatus> {
+        let (broker, index) = (Arc::clone(lock(&BROKERS).get(&self.name)?), number(node) - 1);
+        let group = |shard| GroupStatus {
+            group: shard_name(shard),
+            leader: shard == index,
+            term: 1,
+            term_inferred: false,
+            commit: 0,
+            applied: 0,
+            digest: 0,
+            in_sync: None,
+        };
+        let is_up = !lock(&broker.state).down.contains(&index);
+        is_up.then(|| NodeStatus {
+            groups: (0..self.features.shards).map(group).collect(),
+            ..NodeStatus::default()
+        })
     }
 }
 
@@ -544,16 +619,17 @@ impl FaultKind for Crash {
     };
 
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        Ok(ResolvedFault::new(
-            self.clone(),
-            Footprint::of(vec!["broker".to_owned()]),
-        ))
+        let footprint = Footprint {
+            scope: FaultScope::Nodes,
+            ..Footprint::of(vec![format!("n{}", self.0 + 1)])
+        };
+        Ok(ResolvedFault::new(self.clone(), footprint))
     }
 }
 
 fn broker_of(context: &FaultContext) -> Arc<Broker> {
-    let InMemory(settings, ..) = context.system().downcast_ref().unwrap();
-    Arc::clone(&lock(&BROKERS)[&settings.name])
+    let system: &InMemory<Settings> = context.system().downcast_ref().unwrap();
+    Arc::clone(&lock(&BROKERS)[&system.model.name])
 }
 
 #[async_trait]
@@ -562,6 +638,15 @@ impl Toggle for Crash {
         let broker = broker_of(context);
         let state = &mut *lock(&broker.state);
         (state.down, state.has_crashed) = (BTreeSet::from_iter(active.then_some(self.0)), true);
+        if active {
+            state.stored_at_crash = state
+                .history
+                .iter()
+                .map(|(inbox, it)| (inbox.clone(), it.len()))
+                .collect();
+        } else if broker.has(Bug::WaitsForCrashedNode) {
+            broker.release_held(state);
+        }
         if active && broker.has(Bug::ForgetsHistory) {
             let erased = std::mem::take(&mut state.history).into_values().flatten();
             state.erased += erased.filter(|body| is_load(body)).count() as u64;
@@ -637,18 +722,6 @@ impl Case {
         let outcome = run_scenario(yaml, dir.path()).await;
         (outcome, lock(&BROKERS).remove(&name).unwrap())
     }
-}
-
-pub(crate) async fn run_scenario(yaml: String, dir: &Path) -> RunOutcome {
-    let controller = Controller::new();
-    let started = controller.start(StartRequest {
-        yaml,
-        backend: "memory".to_owned(),
-        dir: Some(dir.join("run")),
-        ..StartRequest::default()
-    });
-    let id = started.unwrap_or_else(|error| panic!("{error}")).id;
-    controller.feed(&id).unwrap().outcome().await
 }
 
 /// One user on each node sends probes.

@@ -6,7 +6,8 @@ use super::*;
 
 const SEEDS_PER_KIND: u64 = 4;
 /// Each kind of run is one fault, and one bug that it brings out or none.
-const KINDS: u64 = 19;
+const KINDS: u64 = 30;
+const TIMEOUT_MS: f64 = 500.0;
 
 /// What must follow from a run's bug.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -25,6 +26,10 @@ struct Script {
     has_groups: bool,
     /// A step after the first one has been healed.
     later_step: Option<&'static str>,
+    /// Whether a second broker runs beside the first, and refuses every send while the first has a node down.
+    has_dependent: bool,
+    /// How long the first step lasts.
+    lasts_ms: u32,
     allows_loss: bool,
     features: Features,
     step: String,
@@ -47,11 +52,12 @@ impl Script {
             topics: [0, 2, 4][rng.random_range(0..3)],
             has_groups: false,
             later_step: None,
+            has_dependent: false,
+            lasts_ms,
             allows_loss: rng.random(),
             features: Features {
-                passive_nodes: 0,
-                read: [Read::Missing, Read::Nothing, Read::History][rng.random_range(0..3)],
-                claims_atomic_fan_out: false,
+                read: [Read::Missing, Read::Replicas, Read::History][rng.random_range(0..3)],
+                ..Features::default()
             },
             step: crash,
             bug: Bug::None,
@@ -90,7 +96,7 @@ impl Script {
             7 | 8 => {
                 script.allows_loss = false;
                 script.features.read = [Read::History, script.features.read][usize::from(seed % KINDS == 8)];
-                let is_seen = script.features.read == Read::History;
+                let is_seen = script.features.read != Read::Missing;
                 (
                     Bug::ForgetsHistory,
                     if is_seen { Violates("lost-acked") } else { Passes },
@@ -126,7 +132,55 @@ impl Script {
             }
             18 => {
                 (script.users, script.devices, script.topics, script.has_groups) = (8, 3, 2, true);
-                script.step = format!("pause_clients: {{ share: 0.15 }}, heal_after: {lasts_ms}ms");
+                script.step = format!("pause_clients: {{ share: 0.2 }}, heal_after: {lasts_ms}ms");
+                (Bug::None, Passes)
+            }
+            kind @ (19 | 20) => {
+                // The third node leads no shard.
+                script.features.shards = rng.random_range(1..3);
+                script.features.has_subscription_leaders = kind == 20;
+                script.step = format!("crash: 2, heal_after: {lasts_ms}ms");
+                (
+                    Bug::WaitsForCrashedNode,
+                    if kind == 20 { Passes } else { Violates("blast-radius") },
+                )
+            }
+            21 => {
+                (script.features.shards, script.topics) = (3, 0);
+                (Bug::None, Passes)
+            }
+            22 => {
+                (script.features.shards, script.topics) = (rng.random_range(2..4), 0);
+                (Bug::LosesShard(node), Violates("node-recovery"))
+            }
+            23 => {
+                // Without a status, the crash may affect every client. That excuses nothing after the recovery.
+                script.later_step = Some("pause_clients: { share: 0.3 }, heal_after: 3s");
+                (Bug::RefusesForSlowConsumer, Violates("blast-radius"))
+            }
+            24 => {
+                (script.step, script.later_step) = (hold("disconnect"), Some(CRASH));
+                script.allows_loss = false;
+                (Bug::ForgetsOfflineAfterCrash, Violates("liveness"))
+            }
+            25 => {
+                script.features.read = Read::Replicas;
+                (Bug::ReturnsEmpty(node), Violates("node-recovery"))
+            }
+            26 => {
+                (script.allows_loss, script.features.read) = (false, Read::History);
+                (Bug::StoresNothing, Violates("lost-acked"))
+            }
+            kind @ (27 | 28) => {
+                (script.users, script.devices, script.topics, script.has_groups) = (8, 3, 2, true);
+                script.allows_loss = true;
+                match kind {
+                    27 => (Bug::DropsOneMemberAfterCrash, Violates("liveness")),
+                    _ => (Bug::IsLossyWithIdleMembers, Passes),
+                }
+            }
+            29 => {
+                script.has_dependent = true;
                 (Bug::None, Passes)
             }
             kind => {
@@ -155,90 +209,141 @@ impl Script {
             "kind": "known_sessions", "nodes": NODES + self.features.passive_nodes, "name": name, "bug": self.bug,
             "from_start": true, "allows_loss": self.allows_loss, "order": if self.has_groups { "any" } else { "total" }, "features": self.features,
         });
-        let load = json!({ "send": send, "rate": "20/s", "timeout": "500ms" });
+        let mut load = json!({ "system": "main", "send": send, "rate": "20/s", "timeout": format!("{TIMEOUT_MS}ms") });
+        if self.features.shards > 0 {
+            load["probe"] = "10/s".into();
+        }
+        let (mut systems, mut loads) = (json!({ "main": system }), vec![load.clone()]);
+        // The clients of the second broker are bystanders of the first one's fault.
+        let bystander_loss = if self.has_dependent { 100 } else { 5 };
+        if self.has_dependent {
+            systems["second"] = system;
+            (systems["second"]["name"], systems["second"]["needs"]) =
+                (format!("{name}/second").into(), name.clone().into());
+            load["system"] = "second".into();
+            loads.push(load);
+        }
         let later = self
             .later_step
-            .map(|step| format!("{{ at: 7s, {step} }}"))
+            .map(|step| format!("{{ at: 9s, system: main, {step} }}"))
             .unwrap_or_default();
+        let success = if self.bug == Bug::IsLossyWithIdleMembers {
+            80
+        } else {
+            99
+        };
         let yaml = format!(
-            "version: 2\nname: sessions\ndescription: Sessions.\nseed: {}\nsystem: {system}\nload: [{load}]\n\
-             steady_state: {{ for: 2s, timeout: 10s, require: ['send.success >= 99%', 'deliver.success >= 99%'] }}\n\
-             steps: [{{ at: 1s, {} }}, {later}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
-             expect: {{ slo: ['send.disconnects < 10000', 'deliver.lost < 10000'] }}\n",
-            self.seed, self.step
+            "version: 2\nname: sessions\ndescription: Sessions.\nseed: {}\nsystems: {systems}\nload: {}\n\
+             steady_state: {{ for: 2s, timeout: 10s, require: ['send.success >= 99%', 'deliver.success >= {success}%'] }}\n\
+             steps: [{{ at: 1s, system: main, {} }}, {later}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
+             expect: {{ bystander_loss_percent: {bystander_loss}, slo: ['send[system:main].disconnects < 10000', 'deliver[system:main].lost < 10000'] }}\n",
+            self.seed,
+            json!(loads),
+            self.step
         );
         let outcome = run_scenario(yaml, dir.path()).await;
         (outcome, lock(&BROKERS).remove(&name).unwrap())
     }
 }
 
-#[tokio::test]
-async fn verdicts_and_counts_match_the_broker() {
-    let mut unmet_by_load = BTreeSet::new();
-    for seed in 0..KINDS * SEEDS_PER_KIND {
-        let script = Script::generate(seed);
-        let (outcome, broker) = script.run().await;
-        let (results, state) = (outcome.results.as_ref().unwrap(), lock(&broker.state));
-        let what = format!("{script:?}: {:?}", outcome.reasons);
-        match script.truth {
-            Truth::Passes => assert_eq!(exit(&outcome), Exit::Pass, "{what}"),
-            Truth::Violates(check) => {
-                let finding = results.findings.iter().find(|it| it.name == check).unwrap();
-                assert_eq!(finding.verdict, Verdict::Fail, "{what}");
-                let has_broken_path = matches!(check, "liveness" | "node-recovery");
-                assert!(
-                    !(has_broken_path && outcome.summary.contains("after the last heal: at baseline")),
-                    "{what}"
-                );
-                unmet_by_load.extend((state.dropped == 0).then_some(seed % KINDS));
-            }
-        }
-
-        let closed = state.closed.iter().filter(|user| **user <= script.users).count();
-        assert_eq!(
-            results.budgets[0].actual,
-            Measurement::count(closed as f64),
-            "disconnects of {what}"
-        );
-
-        let (loss, is_read) = (results.data_loss, script.features.read == Read::History);
-        assert_eq!(
-            loss.delivery_only,
-            if is_read { 0 } else { loss.acknowledged },
-            "{what}"
-        );
-        assert_eq!(
-            outcome.summary.contains("does not return the messages"),
-            script.features.read == Read::Nothing,
-            "{what}"
-        );
-        if script.bug == Bug::ForgetsHistory {
+/// Panics unless the results of the seed's run match the broker. Returns whether the load itself lost no delivery.
+async fn check(seed: u64) -> bool {
+    let script = Script::generate(seed);
+    let (outcome, broker) = script.run().await;
+    let (results, state) = (outcome.results.as_ref().unwrap(), lock(&broker.state));
+    let what = format!("{script:?}: {:?}", outcome.reasons);
+    match script.truth {
+        Truth::Passes => assert_eq!(exit(&outcome), Exit::Pass, "{what}"),
+        Truth::Violates(check) => {
+            let finding = results.findings.iter().find(|it| it.name == check).unwrap();
+            assert_eq!(finding.verdict, Verdict::Fail, "{what}");
+            let has_broken_path = matches!(check, "liveness" | "node-recovery");
             assert!(
-                state.erased > 0 && loss.lost == if is_read { state.erased } else { 0 },
-                "{loss:?}, {what}"
+                !(has_broken_path && outcome.summary.contains("after the last heal: at baseline")),
+                "{what}"
             );
-            assert_eq!(outcome.summary.contains("delivery only"), !is_read, "{what}");
-        }
-
-        // A session tries a passive node only at its very first login.
-        let tries = state
-            .refused
-            .range(..=script.users)
-            .map(|(_, tries)| *tries as usize)
-            .max();
-        assert!(
-            tries <= Some(script.devices),
-            "{tries:?} logins at passive nodes, {what}"
-        );
-
-        if script.bug == Bug::None && !script.step.starts_with("crash") {
-            let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
-            // After a disconnect, messages wait for the logins, which the broker takes one at a time.
-            let logins = state.logins.iter().filter(|it| it.0 <= script.users).count() - script.users * script.devices;
-            let most = (LOGIN * logins as u32).as_secs_f64() * 1e3;
-            assert!(row.downtime_ms.value() <= Some(most), "{:?} of {what}", row.downtime_ms);
         }
     }
+
+    let probes = if script.features.shards > 0 { PROBES } else { 0 };
+    let closed = state
+        .closed
+        .iter()
+        .filter(|user| **user <= script.users + probes)
+        .count();
+    assert_eq!(
+        results.budgets[0].actual,
+        Measurement::count(closed as f64),
+        "disconnects of {what}"
+    );
+
+    let (loss, is_read) = (results.data_loss, script.features.read != Read::Missing);
+    assert_eq!(
+        loss.delivery_only,
+        if is_read { 0 } else { loss.acknowledged },
+        "{what}"
+    );
+    assert_eq!(
+        outcome.summary.contains("found every inbox empty"),
+        script.bug == Bug::StoresNothing,
+        "{what}"
+    );
+    if script.bug == Bug::ForgetsHistory {
+        assert!(
+            state.erased > 0 && loss.lost == if is_read { state.erased } else { 0 },
+            "{loss:?}, {what}"
+        );
+        assert_eq!(outcome.summary.contains("delivery only"), !is_read, "{what}");
+    }
+
+    // The users of one shard, or of the second broker, wait for the whole fault.
+    if script.bug == Bug::None && (script.features.shards == NODES || script.has_dependent) {
+        let system = if script.has_dependent { "second" } else { "main" };
+        let mut rows = results.rows.iter();
+        let row = rows.find(|it| it.system == system && it.class == "send").unwrap();
+        for name in ["time_to_first_success", "time_to_recover"] {
+            let error = row.metric(name).unwrap().value().unwrap() - f64::from(script.lasts_ms);
+            assert!(error.abs() < 300.0, "{name} is off by {error} ms in {what}");
+        }
+    }
+    let mut problems = Vec::new();
+    crate::check_relations(&results.rows, TIMEOUT_MS, &mut problems);
+    assert!(problems.is_empty(), "{problems:?} in {what}");
+
+    // A session tries a passive node only at its very first login.
+    let tries = state
+        .refused
+        .range(..=script.users)
+        .map(|(_, tries)| *tries as usize)
+        .max();
+    assert!(
+        tries <= Some(script.devices),
+        "{tries:?} logins at passive nodes, {what}"
+    );
+
+    if script.bug == Bug::None && !script.step.starts_with("crash") {
+        let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
+        // After a disconnect, messages wait for the logins, which the broker takes one at a time.
+        let logins = state.logins.iter().filter(|it| it.0 <= script.users).count() - script.users * script.devices;
+        let most = (LOGIN * logins as u32).as_secs_f64() * 1e3;
+        assert!(row.downtime_ms.value() <= Some(most), "{:?} of {what}", row.downtime_ms);
+    }
+    state.dropped == 0
+}
+
+#[tokio::test]
+async fn verdicts_and_counts_match_the_broker() {
+    let (mut unmet_by_load, mut failed) = (BTreeSet::new(), Vec::new());
+    for seed in 0..KINDS * SEEDS_PER_KIND {
+        match tokio::spawn(check(seed)).await {
+            Ok(is_unmet) => unmet_by_load.extend(is_unmet.then_some(seed % KINDS)),
+            Err(_) => failed.push(seed),
+        }
+    }
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
     // Otherwise the load alone might have found these bugs.
-    assert!((3..=6).all(|kind| unmet_by_load.contains(&kind)), "{unmet_by_load:?}");
+    assert!(
+        (3..=6).chain([24]).all(|kind| unmet_by_load.contains(&kind)),
+        "{unmet_by_load:?}"
+    );
 }
