@@ -1,4 +1,4 @@
-# Needs redis-server, and the Python packages firedrill and redis. The driver's path is relative to the working directory.
+# Needs redis-server, and the Python packages firedrill-chaos and redis. The driver's path is relative to the working directory.
 version: 2
 name: pubsub-driver
 description: A Redis server is killed. Its subscribers return, and miss only what was published before they did.

@@ -48,6 +48,8 @@ pub struct Finding {
     pub counterexample: Option<String>,
     /// Why the check is inconclusive or was not exercised.
     pub reason: Option<String>,
+    /// What the check left out, if a reader might assume that it did not.
+    pub warning: Option<String>,
 }
 
 /// When a check runs, and when its violations stand.
@@ -156,6 +158,7 @@ pub struct CheckAccumulator {
     pub(crate) earliest: Option<(Nanos, String)>,
     inconclusive: Option<String>,
     not_exercised: Option<String>,
+    warning: Option<String>,
 }
 
 impl CheckAccumulator {
@@ -177,6 +180,11 @@ impl CheckAccumulator {
         if self.inconclusive.is_none() {
             self.inconclusive = Some(reason());
         }
+    }
+
+    /// Records what the check leaves out, as a warning of the run. Only the first warning is kept.
+    pub fn warn(&mut self, text: impl FnOnce() -> String) {
+        self.warning.get_or_insert_with(text);
     }
 
     /// Withdraws the violations so far, and makes the check inconclusive if there were any.
@@ -209,6 +217,7 @@ impl CheckAccumulator {
             assertions: self.assertions,
             violated: self.violated,
             counterexample,
+            warning: self.warning,
             reason: match verdict {
                 Verdict::NotExercised => Some(
                     self.not_exercised
@@ -226,6 +235,7 @@ pub(crate) fn merge(a: Finding, b: Finding) -> Finding {
     let (mut worst, other) = if a.verdict >= b.verdict { (a, b) } else { (b, a) };
     worst.assertions += other.assertions;
     worst.violated += other.violated;
+    worst.warning = worst.warning.or(other.warning);
     worst
 }
 

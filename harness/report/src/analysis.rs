@@ -100,7 +100,13 @@ impl RunAnalysis {
         let allowed = allowed.filter_map(|finding| finding.reason.as_deref());
         let simulated = self.history.plan().simulated.then_some(SIMULATED);
         let host = self.host_warnings.iter().map(String::as_str);
-        simulated.into_iter().chain(host).chain(texts).chain(allowed)
+        let left_out = self.findings.iter().filter_map(|it| it.warning.as_deref());
+        simulated
+            .into_iter()
+            .chain(host)
+            .chain(texts)
+            .chain(allowed)
+            .chain(left_out)
     }
 
     /// Returns the run's exit code.
@@ -277,6 +283,13 @@ fn decide(mut history: History, checks: Checks, torn: Option<&str>) -> RunAnalys
     let overload = overload.filter(|it| it.excuse(&mut history, &mut budgets) || it.is_sustained());
     if let Some(overload) = &overload {
         overload.widen(&mut history, &mut recovery);
+        // A budget shows the same interval as the table.
+        for (budget, widened) in budgets
+            .iter_mut()
+            .zip(evaluate_budgets(&history, &recovery, &operations))
+        {
+            budget.actual = widened.actual;
+        }
     }
     for budget in budgets.iter_mut().filter(|_| driver_failed) {
         (budget.verdict, budget.actual) = (BudgetVerdict::Unknown, recovery::Measurement::None);
@@ -327,6 +340,26 @@ pub(crate) fn violation(finding: &Finding) -> (Exit, String) {
     )
 }
 
+/// Describes each system that has lost stored messages, which its guarantee allows but no budget limits.
+fn unlimited_storage_loss(history: &History) -> impl Iterator<Item = String> {
+    let is_limited = |system: &SystemView| {
+        let mut budgets = history.plan().expect.slo.iter();
+        budgets.any(|it| {
+            it.class == "send" && it.metric.name == "lost" && it.system().is_none_or(|name| name == system.name)
+        })
+    };
+    let lossy = history
+        .systems
+        .values()
+        .filter(|it| !it.sessions.is_empty() && it.guarantee.is_some_and(|it| it.allows_loss));
+    let lost = lossy
+        .filter(move |it| !is_limited(it))
+        .map(|it| check::lost_writes(it).count());
+    lost.filter(|count| *count > 0).map(|count| {
+        format!("{count} acknowledged messages are not stored, and `deliver.lost` does not count those; add a budget such as `send.lost < 100` to `expect.slo`")
+    })
+}
+
 /// Sets the exit codes and the reasons why the run did not pass, in order of precedence. `overload` describes the
 /// host's overload, if there was one.
 fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Option<&str>) {
@@ -352,7 +385,9 @@ fn conclude(analysis: &mut RunAnalysis, mut overload: Option<String>, torn: Opti
     let missing = missing_checkers(&analysis.history).into_iter().map(|name| {
         format!("check {name} is not part of this program; analyze the run with the program that recorded it")
     });
-    let problems = missing.chain(setup_problems(&analysis.history, torn));
+    let problems = missing
+        .chain(setup_problems(&analysis.history, torn))
+        .chain(unlimited_storage_loss(&analysis.history));
     failures.extend(problems.map(|reason| (Exit::Inconclusive, reason)));
     let independent_of_host = failures.len();
     let has_skipped_fault = analysis

@@ -106,7 +106,7 @@ pub(crate) fn verdict_word(analysis: &RunAnalysis) -> &'static str {
 fn fails_at_end(history: &History, system: &SystemView) -> bool {
     let (mut paths, mut reads) = (system.events::<PathsChecked>(), system.events::<ReplicaRead>());
     paths.any(|it| !it.broken.is_empty() || it.undecided > 0)
-        || reads.any(|it| it.error.is_some() || system.missing_from(it).next().is_some())
+        || reads.any(|it| system.defect_of(it).is_some())
         || node_results(history, system)
             .iter()
             .any(|it| it.state == NodeState::Broken)

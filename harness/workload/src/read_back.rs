@@ -1,7 +1,7 @@
 //! The final read of a system's logs, which the item and messaging workloads share.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     ReadBackSummary,
+    balancer::Health,
     client::{CallFailure, OpClient},
     engine::Engine,
 };
@@ -81,7 +82,7 @@ pub(crate) async fn read_logs<F: Future<Output = ReadBack> + Send + 'static>(
     }
 }
 
-/// Asks each serving node for the logs that the final read has returned. A node may serve although it has lost its copy.
+/// Asks each node for the logs that the final read has returned. A node may serve although it has lost its copy.
 pub(crate) struct ReplicaReader {
     engine: Arc<Engine>,
     client: Arc<dyn OpClient>,
@@ -101,7 +102,10 @@ impl ReplicaReader {
             .filter(|it| it.names().len() > 1 && client.reads_through_nodes())
         {
             let (serving, all) = (balancer.serving(), balancer.names().iter().cloned().enumerate());
-            nodes.extend(all.filter(|(_, name)| serving.contains(name)));
+            // A follower may refuse the load and still be read. The health checks report a node that has stopped serving.
+            let is_asked =
+                |health: Health, name: &String| !health.is_absent && (serving.contains(name) || !health.has_served);
+            nodes.extend(all.filter(|(index, name)| is_asked(balancer.health(*index), name)));
         }
         Arc::new(Self {
             engine: Arc::clone(engine),
@@ -112,45 +116,65 @@ impl ReplicaReader {
         })
     }
 
-    /// Records what each node lacks of the final `read`. `address` is the client's name for the log.
-    pub(crate) async fn compare(&self, read: &ReadBack, address: &str, timeout: Duration) {
-        for (index, name) in &self.nodes {
-            if read.items.is_empty() || lock(&self.unreadable).contains(index) {
-                continue;
-            }
-            let missing = self.missing(*index, address, &read.items, timeout).await;
-            if missing.is_err() {
-                lock(&self.unreadable).insert(*index);
-            }
-            self.engine.recorder.record(Event::custom(ReplicaRead {
-                system: self.engine.system.clone(),
-                at: self.engine.clock.now(),
-                log: read.log.clone(),
-                node: name.clone(),
-                error: missing.as_ref().err().cloned(),
-                missing: missing.unwrap_or_default(),
-            }));
-        }
-    }
-
-    async fn missing(
+    /// Records how each node's copy differs from the final `read`. `address` is the client's name for the log. `is_load`
+    /// tells the load's items from the harness's own, which `read` does not have.
+    pub(crate) async fn compare(
         &self,
-        node: usize,
+        read: &ReadBack,
         address: &str,
-        expected: &[ReadItem],
         timeout: Duration,
-    ) -> Result<Vec<u64>, String> {
+        is_load: impl Fn(&ReadItem) -> bool,
+    ) {
         let clock = self.engine.clock;
-        loop {
-            let read = || async { self.client.read_through(node, address).await.result };
-            let found = retry(clock, timeout, format!("no result within {timeout:?}"), read).await?;
-            let found = BTreeSet::from_iter(found.iter().map(|it| (it.item, it.hash)));
-            let missing = expected.iter().filter(|it| !found.contains(&(it.item, it.hash)));
-            let missing = Vec::from_iter(missing.filter_map(|it| it.item));
-            if missing.is_empty() || clock.now() >= self.catch_up_deadline {
-                return Ok(missing);
+        for (index, name) in self.nodes.iter().filter(|_| read.complete) {
+            while !lock(&self.unreadable).contains(index) {
+                let call = || async { self.client.read_through(*index, address).await.result };
+                let found = retry(clock, timeout, format!("no result within {timeout:?}"), call).await;
+                let mut result = ReplicaRead {
+                    system: self.engine.system.clone(),
+                    at: clock.now(),
+                    log: read.log.clone(),
+                    node: name.clone(),
+                    missing: Vec::new(),
+                    extra: Vec::new(),
+                    is_reordered: false,
+                    error: found.as_ref().err().cloned(),
+                };
+                match found {
+                    Ok(copy) => find_differences(&read.items, copy.into_iter().filter(&is_load), &mut result),
+                    Err(_) => drop(lock(&self.unreadable).insert(*index)),
+                }
+                if result.missing.is_empty() || clock.now() >= self.catch_up_deadline {
+                    self.engine.recorder.record(Event::custom(result));
+                    break;
+                }
+                clock.sleep(RETRY_INTERVAL).await;
             }
-            clock.sleep(RETRY_INTERVAL).await;
         }
     }
+}
+
+/// Fills in how `copy` differs from `expected`. Positions are not compared, because each node may number its own.
+fn find_differences(expected: &[ReadItem], copy: impl Iterator<Item = ReadItem>, result: &mut ReplicaRead) {
+    // For each item, its first index in `expected`, and how often it is there and in the copy.
+    let mut known = BTreeMap::new();
+    for (index, it) in expected.iter().enumerate() {
+        known.entry((it.item, it.hash)).or_insert((index, 0, 0)).1 += 1;
+    }
+    let mut latest = 0;
+    for it in copy {
+        let Some((index, in_expected, in_copy)) = known.get_mut(&(it.item, it.hash)) else {
+            result.extra.push(it.item);
+            continue;
+        };
+        *in_copy += 1;
+        if *in_copy == 1 {
+            result.is_reordered |= *index < latest;
+            latest = *index;
+        } else if in_copy > in_expected {
+            result.extra.push(it.item);
+        }
+    }
+    let missing = known.into_iter().filter(|(_, (.., in_copy))| *in_copy == 0);
+    result.missing = missing.filter_map(|((item, _), _)| item).collect();
 }

@@ -20,7 +20,7 @@ use firedrill_core::{
     base::Nanos,
     history::{
         Class, FaultOutcome, FaultScope, FaultWindow, History, Item, LogicalOp, Observed, Outcome, Phase,
-        SubscriptionLeaders, SystemView,
+        SessionsSetUp, SystemView,
     },
 };
 
@@ -167,6 +167,7 @@ impl Checker for BlastRadius {
         };
         tally.if_not_exercised("every shard or session with enough operations was affected by a fault");
         let starts = Vec::from_iter([steady].into_iter().chain(later_episodes(history, system, steady)));
+        note_unjudged(history, system, &starts, tally);
         let ends = starts[1..].iter().copied().chain([history.load_end()]);
         let (logins, mut baseline) = (logins(system), BTreeMap::<Traffic<'_>, LossCounts>::new());
         for episode in starts.iter().zip(ends).map(|(start, end)| *start..end) {
@@ -242,6 +243,29 @@ fn judge(
     });
 }
 
+/// Warns of a fault among a driver's sessions whose bystanders cannot be told from its targets.
+fn note_unjudged(history: &History, system: &SystemView, starts: &[Nanos], tally: &mut CheckAccumulator) {
+    if system.events::<SessionsSetUp>().next().is_none() {
+        return;
+    }
+    let (has_several_nodes, mut first_end) = (!system.health_checks.is_empty(), NEVER);
+    let mut faults = Vec::from_iter(history.faults_of(&system.name).filter(|it| it.effective.is_some()));
+    faults.sort_by_key(|it| requested_at(it));
+    for fault in faults {
+        let (id, at, scope) = (&fault.id, requested_at(fault), &fault.effects.scope);
+        if *scope == FaultScope::Nodes
+            && has_several_nodes
+            && !fault.targets.iter().all(|it| holds_replicas(system, it))
+        {
+            tally.warn(|| format!("blast-radius does not judge fault {id}: without a `status` from the driver, its target may be a leader that all clients need"));
+        } else if *scope != FaultScope::System && at > first_end && !starts.contains(&at) {
+            tally.warn(|| format!("blast-radius does not judge fault {id} for the clients that an earlier fault targeted: the system was not calm for `settle.stable_for` between the faults"));
+        }
+        let earlier = if starts.contains(&at) { NEVER } else { first_end };
+        first_end = earlier.min(fault.ended().unwrap_or(NEVER));
+    }
+}
+
 /// Returns when each episode after the first one begins.
 fn later_episodes(history: &History, system: &SystemView, steady: Nanos) -> Vec<Nanos> {
     let mut faults = Vec::from_iter(history.faults.iter().filter(|it| it.outcome != FaultOutcome::Skipped));
@@ -273,7 +297,7 @@ fn later_episodes(history: &History, system: &SystemView, steady: Nanos) -> Vec<
 /// That is unknown for the one consumer of a `put` load, which chooses its own node, and for the chat service, whose
 /// deliveries pass through a second shard.
 fn knows_whose_deliveries_a_node_serves(system: &SystemView) -> bool {
-    system.has_consumer() && !system.sessions.is_empty() && system.events::<SubscriptionLeaders>().next().is_none()
+    system.events::<SessionsSetUp>().any(|it| !it.has_subscription_leaders)
 }
 
 /// Returns the users' operations.
@@ -316,13 +340,21 @@ fn deliveries<'a, 'b>(
     load: Range<Nanos>,
 ) -> impl Iterator<Item = Work<'a>> + use<'a, 'b> {
     let loads = history.plan().loads.iter().filter(|it| it.system == system.name);
-    let timeout = Duration::from_millis(loads.map(|it| it.timeout_ms).max().unwrap_or_default());
+    let longest = loads.map(|it| it.timeout_ms).max().unwrap_or_default();
+    let timeouts = system
+        .events::<SessionsSetUp>()
+        .next()
+        .map_or(&[][..], |it| &it.timeouts_ms);
+    let timeout = move |author| {
+        let own = timeouts.iter().find(|(users, _)| users.contains(&author));
+        Duration::from_millis(own.map_or(longest, |(_, timeout)| *timeout))
+    };
     let all_since = match knows_whose_deliveries_a_node_serves(system) {
         true => NEVER,
         false => affected.nodes.0.values().copied().fold(NEVER, Nanos::min),
     };
     system.deliveries_in(load).filter_map(move |it| {
-        let (item, due) = (it.item, it.item.acked?.plus(timeout));
+        let (item, due) = (it.item, it.item.acked?.plus(timeout(it.item.author)));
         let times = [
             affected.sessions.get(&item.session),
             affected.since(system, item.session, item.shard),
@@ -350,10 +382,14 @@ impl LossCounts {
         }
     }
 
-    /// Returns whether the losses exceed the loss rate of the `baseline` by more than the tolerance.
+    /// Returns whether the losses exceed the loss rate of the `baseline` by more than the tolerance, and by more than three
+    /// standard deviations of a random loss at that rate.
     fn exceeds(&self, baseline: Self, tolerance_percent: u64) -> bool {
-        let baseline_loss = (self.all * baseline.lost).checked_div(baseline.all).unwrap_or(0);
-        self.lost > baseline_loss + (self.all + self.padding) * tolerance_percent / 100
+        let expected = (self.all * baseline.lost).checked_div(baseline.all).unwrap_or(0);
+        // The baseline's rate is itself an estimate.
+        let variance = expected + (expected * self.all).checked_div(baseline.all).unwrap_or(0);
+        let tolerated = (self.all + self.padding) * tolerance_percent / 100;
+        self.lost > expected + tolerated.max((9 * variance).isqrt())
     }
 }
 

@@ -5,7 +5,8 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::history::{
-    ErrorCode, HarnessKind, History, NodeResult, NodeState, PathKind, Phase, ReplicaRead, SystemView, node_results,
+    CopyDefect, ErrorCode, HarnessKind, History, NodeResult, NodeState, PathKind, Phase, ReplicaRead, SystemView,
+    node_results,
 };
 
 use super::paths;
@@ -141,22 +142,34 @@ fn check_replicas(history: &History, system: &SystemView, tally: &mut CheckAccum
     }
 }
 
-/// Reports each node that serves, but does not return the acknowledged writes that the final read found.
+/// Reports each node whose copy of a log differs from the final read. A standby may refuse to be read.
 fn check_copies(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-    let standby = &history.plan().expect.standby_nodes;
-    for read in system.events::<ReplicaRead>().filter(|it| !standby.contains(&it.node)) {
+    for read in system.events::<ReplicaRead>() {
         let (node, log) = (&read.node, &read.log);
         if let Some(error) = &read.error {
-            tally.inconclusive(|| format!("{log} could not be read through {node} after the load: {error}"));
+            if !history.plan().expect.standby_nodes.contains(node) {
+                tally.inconclusive(|| format!("{log} could not be read through {node} after the load ({error}); list the node in `expect.standby_nodes` if that is normal"));
+            }
             continue;
         }
         tally.add_assertions(1);
-        if let Some(first) = system.missing_from(read).next() {
-            tally.violated(read.at, || {
-                let (count, first) = (system.missing_from(read).count(), describe::message(&first));
-                format!("after the load, a read of {log} through {node} lacks {count} acknowledged writes that the final read has, such as {first}")
-            });
-        }
+        let Some(defect) = system.defect_of(read) else { continue };
+        tally.violated(read.at, || {
+            let message = |id| describe::message_by_id(system, id);
+            let defect = match defect {
+                CopyDefect::Missing { first, count } => {
+                    format!(
+                        "lacks {count} acknowledged writes that the final read has, such as {}",
+                        describe::message(&first)
+                    )
+                }
+                CopyDefect::Foreign(Some(id)) => format!("has {}, which was not written to this log", message(id)),
+                CopyDefect::Foreign(None) => "has an entry that no client wrote".to_owned(),
+                CopyDefect::Duplicate(id) => format!("has {} more often than the final read", message(id)),
+                CopyDefect::Reordered => "is in another order than the final read".to_owned(),
+            };
+            format!("after the load, a read of {log} through {node} {defect}")
+        });
     }
 }
 

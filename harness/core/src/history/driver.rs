@@ -1,6 +1,6 @@
 //! What a history holds about a system whose load goes through a driver process.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -81,16 +81,20 @@ impl CustomEvent for SystemDrained {
     }
 }
 
-/// The driver declared that each subscription has a leader of its own, which no status reports.
+/// The sessions of a `send` load have been set up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SubscriptionLeaders {
+pub struct SessionsSetUp {
     /// The system.
     pub system: String,
-    /// When its sessions were set up.
+    /// When.
     pub at: Nanos,
+    /// Whether the driver declared that each subscription has a leader of its own, which no status reports.
+    pub has_subscription_leaders: bool,
+    /// For each load, the numbers of its users, and its timeout in milliseconds.
+    pub timeouts_ms: Vec<(Range<u64>, u64)>,
 }
 
-impl CustomEvent for SubscriptionLeaders {
+impl CustomEvent for SessionsSetUp {
     fn at(&self) -> Nanos {
         self.at
     }
@@ -100,7 +104,7 @@ impl CustomEvent for SubscriptionLeaders {
     }
 }
 
-crate::register_payload!(SubscriptionLeaders as CustomEvent, "subscription_leaders");
+crate::register_payload!(SessionsSetUp as CustomEvent, "sessions_set_up");
 crate::register_payload!(SystemDrained as CustomEvent, "system_drained");
 crate::register_payload!(DriverDelay as CustomEvent, "driver_delay");
 crate::register_payload!(ConsumerDrained as CustomEvent, "consumer_drained");

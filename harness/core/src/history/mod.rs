@@ -66,7 +66,7 @@ pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };
 pub use deliveries::{Arrival, Delivery, Device, Stream};
-pub use driver::{CONSUMER, ConsumerDrained, DriverDelay, SubscriptionLeaders, SystemDrained};
+pub use driver::{CONSUMER, ConsumerDrained, DriverDelay, SessionsSetUp, SystemDrained};
 pub use error_code::ErrorCode;
 pub use event::*;
 pub use extension::{HistoryExtension, RegisteredExtension, is_application_error};
@@ -80,7 +80,7 @@ pub use migration::{
 };
 pub use name::Name;
 pub use nodes::{NodeResult, NodeState, RequestCounts, node_results};
-pub use paths::{BrokenPath, PathKind, PathsChecked, ReplicaRead};
+pub use paths::{BrokenPath, CopyDefect, PathKind, PathsChecked, ReplicaRead};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
 pub use pods::{ClockError, PodRestart};
 pub use reader::{

@@ -292,7 +292,7 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     let paths = [PathKind::BetweenNodes, PathKind::IntoStorage].map(|kind| system.paths_checked(kind));
     let broken = paths.iter().flatten().flat_map(|it| &it.broken);
     let reads = system.events::<ReplicaRead>();
-    let incomplete = reads.filter(|read| system.missing_from(read).next().is_some());
+    let incomplete = reads.filter(|read| system.defect_of(read).is_some());
     let ends = broken.flat_map(|it| suspects(history, system, it));
     for node in ends.chain(incomplete.map(|read| read.node.as_str())) {
         let serving = results.iter_mut().filter(|it| it.state == NodeState::Serving);

@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CustomEvent, Item, SystemView};
-use crate::base::Nanos;
+use crate::{
+    base::Nanos,
+    plan::{Guarantee, Order},
+};
 
 /// Which paths a [`PathsChecked`] covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,15 +71,54 @@ pub struct ReplicaRead {
     pub node: String,
     /// The items of the final read that this node did not return, or returned with another body.
     pub missing: Vec<u64>,
-    /// Why the node could not be read, if it could not. `missing` is then empty.
+    /// The items that it returned more often than the final read did. `None` stands for a body without an item's id.
+    pub extra: Vec<Option<u64>>,
+    /// Whether the items of both reads are in another order here.
+    pub is_reordered: bool,
+    /// Why the node could not be read, if it could not. The lists are then empty.
     pub error: Option<String>,
 }
 
+/// How a node's copy of a log breaks the system's guarantee.
+#[derive(Clone, Debug)]
+pub enum CopyDefect<'a> {
+    /// It lacks this acknowledged write, and `count` in all.
+    Missing {
+        /// The first of those writes.
+        first: Box<Item<'a>>,
+        /// Their number.
+        count: usize,
+    },
+    /// It has an entry that no client wrote to this log. The value is the item's id, if the body has one.
+    Foreign(Option<u64>),
+    /// It has this item more often than the final read, although the guarantee allows no duplicates.
+    Duplicate(u64),
+    /// Its order differs, although the guarantee includes a total order.
+    Reordered,
+}
+
 impl SystemView {
-    /// Returns the acknowledged items that a node did not return. No node has to keep an unacknowledged item.
-    pub fn missing_from<'a>(&'a self, read: &'a ReplicaRead) -> impl Iterator<Item = Item<'a>> {
-        let items = read.missing.iter().filter_map(|id| self.item(*id));
-        items.filter(|item| item.acked.is_some())
+    /// Returns the most serious defect of a node's copy. An unacknowledged write may be in any copy, or in none.
+    #[must_use]
+    pub fn defect_of(&self, read: &ReplicaRead) -> Option<CopyDefect<'_>> {
+        let guarantee = self.guarantee.unwrap_or(Guarantee::STRICTEST);
+        let mut missing = read
+            .missing
+            .iter()
+            .filter_map(|id| self.item(*id))
+            .filter(|it| it.acked.is_some());
+        if let Some(first) = missing.next() {
+            let (first, count) = (Box::new(first), 1 + missing.count());
+            return Some(CopyDefect::Missing { first, count });
+        }
+        let belongs = |id: u64| self.item(id).is_some_and(|it| it.log.as_str() == read.log);
+        if let Some(id) = read.extra.iter().find(|id| !id.is_some_and(belongs)) {
+            return Some(CopyDefect::Foreign(*id));
+        }
+        let mut extra = read.extra.iter().flatten().copied();
+        let duplicate = extra.find(|id| self.is_stored(*id) && !guarantee.allows_duplicates);
+        let reordered = (read.is_reordered && guarantee.order == Order::Total).then_some(CopyDefect::Reordered);
+        duplicate.map(CopyDefect::Duplicate).or(reordered)
     }
 
     /// Returns the check of this kind of paths, if the run had one.

@@ -439,7 +439,10 @@ fn leader(shard: u32, observations: &Observations) -> Result<NodeName, TargetErr
 
 fn busiest(topology: &Topology, observations: &Observations) -> Result<NodeName, TargetError> {
     busiest_leader(topology, observations).ok_or_else(|| TargetError::NoLeader {
-        what: "any shard".to_owned(),
+        what: match topology.groups.is_empty() {
+            true => "any shard, because the system has no roles; a driver reports them through `status`".to_owned(),
+            false => "any shard".to_owned(),
+        },
     })
 }
 

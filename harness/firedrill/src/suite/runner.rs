@@ -183,6 +183,7 @@ mod tests {
     #[test]
     fn negative_control_must_fail_as_expected() {
         let finding = |name, verdict| firedrill_check::Finding {
+            warning: None,
             name,
             verdict,
             assertions: 1,

@@ -37,6 +37,10 @@ enum OldKeys {
     Kept,
     Forgotten,
     Refused,
+    /// These three affect only logs.
+    Reversed,
+    Repeated,
+    MixedWithOtherLogs,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -45,6 +49,8 @@ struct Settings {
     /// The index of the replica that `old_keys` applies to.
     afflicted: usize,
     old_keys: OldKeys,
+    /// Whether that replica refuses the load, like a follower that can only be read.
+    is_read_only: bool,
 }
 
 struct Store {
@@ -68,7 +74,11 @@ impl OpClient for Store {
     }
 
     async fn request(&self, route: &Route) -> AttemptResult<()> {
-        self.balancer.pick(route).unwrap().succeeded();
+        let pick = self.balancer.pick(route).unwrap();
+        if self.settings.is_read_only && pick.index == self.settings.afflicted {
+            return AttemptResult::failed(CallFailure::refused("read-only"));
+        }
+        pick.succeeded();
         AttemptResult::ok((), None)
     }
 
@@ -97,6 +107,9 @@ impl OpClient for Store {
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
         let pick = self.balancer.pick(route).unwrap();
         self.clock.sleep(Duration::from_millis(1)).await;
+        if self.settings.is_read_only && pick.index == self.settings.afflicted {
+            return AttemptResult::failed(CallFailure::refused("read-only"));
+        }
         let mut logs = lock(&self.logs);
         let log = logs.entry(put.log.clone()).or_default();
         let (position, hash) = (log.len() as u64 + 1, payload::hash(&put.body));
@@ -130,6 +143,9 @@ impl OpClient for Store {
             // A replica that lags has lost nothing.
             OldKeys::Kept => items.retain(|it| age(it) > OLD_AFTER),
             OldKeys::Forgotten => items.retain(|it| age(it) <= OLD_AFTER),
+            OldKeys::Reversed => items.reverse(),
+            OldKeys::Repeated => items.extend_from_within(..1),
+            OldKeys::MixedWithOtherLogs => items = lock(&self.logs).values().flatten().cloned().collect(),
             OldKeys::Refused => return AttemptResult::failed(CallFailure::refused("not loaded")),
         }
         AttemptResult::ok(items.into_iter().map(|it| it.0).collect(), None)
@@ -180,23 +196,30 @@ impl Model for Settings {
 
 #[tokio::test]
 async fn replica_without_its_old_keys_never_passes() {
-    for seed in 0..18 {
+    for seed in 0..36 {
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let replicas = rng.random_range(2..6);
-        let (old_keys, expected_exit) =
-            [(OldKeys::Kept, 0), (OldKeys::Forgotten, 7), (OldKeys::Refused, 5)][seed as usize % 3];
+        let is_log = seed % 3 > 0;
+        let (old_keys, expected_exit) = [
+            (OldKeys::Kept, 0),
+            (OldKeys::Forgotten, 7),
+            (OldKeys::Refused, 5),
+            (OldKeys::Reversed, 7),
+            (OldKeys::Repeated, 7),
+            (OldKeys::MixedWithOtherLogs, 7),
+        ][seed as usize / 3 % if is_log { 6 } else { 3 }];
         let system = json!({
             "kind": "known_registers", "nodes": replicas, "copies": replicas,
-            "afflicted": rng.random_range(0..replicas), "old_keys": old_keys,
+            "afflicted": rng.random_range(0..replicas), "old_keys": old_keys, "is_read_only": seed % 3 == 2,
         });
         let keys = rng.random_range(1..3);
-        let (class, settings, check) = match seed % 2 {
-            0 => (
+        let (class, settings, check) = match is_log {
+            false => (
                 "register",
                 json!({ "keys": keys, "operations_per_key": 15 }),
                 "linearizable",
             ),
-            _ => ("put", json!({ "keys": keys }), "node-recovery"),
+            true => ("put", json!({ "keys": keys + 1 }), "node-recovery"),
         };
         let load = json!({ class: settings, "rate": "60/s" });
         let scenario = json!({
@@ -208,6 +231,6 @@ async fn replica_without_its_old_keys_never_passes() {
         assert_eq!(outcome.exit_code, expected_exit, "{system}: {:?}", outcome.reasons);
         let mut findings = outcome.results.as_ref().unwrap().findings.iter();
         let verdict = findings.find(|it| it.name == check).unwrap().verdict;
-        assert_eq!(verdict == Verdict::Fail, old_keys == OldKeys::Forgotten, "{system}");
+        assert_eq!(verdict == Verdict::Fail, expected_exit == 7, "{system}");
     }
 }

@@ -95,8 +95,9 @@ enum Bug {
     MuteAfterLogin(usize),
     /// Every delivery waits while a node is down.
     WaitsForCrashedNode,
-    /// Once a crashed node has returned, the messages for offline sessions are dropped.
-    ForgetsOfflineAfterCrash,
+    /// Once a crashed node has returned, the messages from the first node are dropped if their recipient left the second
+    /// node more than a second ago.
+    ForgetsOfflineAfterCrash([usize; 2]),
     /// After a crash, this node drops the messages for the inboxes of the last shard.
     LosesShard(usize),
     /// This node returns from a crash without its copy of the stored messages.
@@ -105,7 +106,7 @@ enum Bug {
     StoresNothing,
     /// Once a crashed node has returned, the messages for one member of each consumer group vanish.
     DropsOneMemberAfterCrash,
-    /// Every twentieth message is dropped, and the first member of each consumer group gets all the others.
+    /// A tenth of the messages is dropped at random, and the first member of each consumer group gets all the others.
     IsLossyWithIdleMembers,
 }
 
@@ -156,6 +157,8 @@ struct Mailbox {
     inbox: String,
     /// The connection and its node.
     link: Option<(u64, usize)>,
+    /// The node and time in milliseconds of its last disconnect.
+    left: (usize, f64),
     is_paused: bool,
     queue: Vec<Message>,
     held: Vec<Message>,
@@ -184,7 +187,6 @@ struct State {
     stored_at_crash: BTreeMap<String, usize>,
     /// Counts the sends for [`Bug::DropsSome`].
     sent_after_crash: u64,
-    sent: u64,
     /// The inboxes that the load has written to.
     used: BTreeSet<String>,
     /// The logins that a passive node refused, by user.
@@ -366,8 +368,9 @@ impl SessionClient for Broker {
         let is_skipped = has_crashed
             && ((self.has(Bug::DropsSome(from)) && state.sent_after_crash.is_multiple_of(10))
                 || (self.has(Bug::DropsLarge(from)) && put.body.len() > 100));
-        state.sent += 1;
-        let is_unlucky = state.sent.is_multiple_of(20) && self.has(Bug::IsLossyWithIdleMembers);
+        let rng = state.rng.get_or_insert_with(|| ChaCha8Rng::seed_from_u64(0));
+        let is_unlucky = self.has(Bug::IsLossyWithIdleMembers) && rng.random_ratio(1, 10);
+        let member = rng.random_range(1..=if self.has(Bug::IsLossyWithIdleMembers) { 1 } else { 3 });
         if !(fails || self.has(Bug::StoresNothing) || (has_crashed && self.has(Bug::StopsStoring(from)))) {
             state
                 .history
@@ -376,10 +379,6 @@ impl SessionClient for Broker {
                 .push(put.body.to_vec());
         }
         let mut is_first = true;
-        let member = state
-            .rng
-            .get_or_insert_with(|| ChaCha8Rng::seed_from_u64(0))
-            .random_range(1..=if self.has(Bug::IsLossyWithIdleMembers) { 1 } else { 3 });
         for ((user, device), mailbox) in &mut state.mailboxes {
             if mailbox.is_member && *device != member && !self.has(Bug::IgnoresGroups) {
                 continue;
@@ -401,7 +400,10 @@ impl SessionClient for Broker {
                 _ if self.has(Bug::StarvesOne) && user == VICTIM => true,
                 _ if self.has(Bug::DropsOneMember) && *device == 3 => true,
                 Some((_, to)) => to != from && (self.has(Bug::DropsAcrossNodes) || (is_apart && to.min(from) == 0)),
-                None => self.has(Bug::ForgetsOffline) || (has_returned && self.has(Bug::ForgetsOfflineAfterCrash)),
+                None if has_returned && self.has(Bug::ForgetsOfflineAfterCrash([from, mailbox.left.0])) => {
+                    self.clock.now().as_millis_f64() > mailbox.left.1 + 1000.0
+                }
+                None => self.has(Bug::ForgetsOffline),
             };
             let message = (sender.clone(), put.body.to_vec());
             if is_dropped {
@@ -427,7 +429,8 @@ impl SessionClient for Broker {
     }
 
     async fn disconnect(&self, connection: u64) {
-        self.with_connection(connection, |it| it.link = None);
+        let now = self.clock.now().as_millis_f64();
+        self.with_connection(connection, |it| it.left = (it.link.take().unwrap().1, now));
     }
 
     async fn set_paused(&self, connection: u64, is_paused: bool) {

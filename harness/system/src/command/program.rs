@@ -63,6 +63,16 @@ pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
     if let Some(interpreter) = missing_interpreter(program, false) {
         return Some(format!("the driver of system `{}` needs {interpreter}", spec.name));
     }
+    if let Some(script) = driver
+        .command
+        .get(1)
+        .filter(|it| it.ends_with(".py") && !std::path::Path::new(it).is_file())
+    {
+        return Some(format!(
+            "the driver of system `{}` needs the file `{script}`, which does not exist; its path is relative to the working directory",
+            spec.name
+        ));
+    }
     let remedy = match program.as_str() {
         "firedrill-driver" => {
             "it comes with firedrill's packages; in its repository, run `cargo install --locked --profile dist --path drivers`"

@@ -316,11 +316,13 @@ impl Shared {
         let mut items = self
             .retry(timeout, timed_out, || self.client.read(log, timeout))
             .await?;
-        if let Some(deliveries) = &self.deliveries {
-            let canaries = lock(&deliveries.canaries);
-            items.retain(|it| !it.item.is_some_and(|item| canaries.contains(item)));
-        }
+        items.retain(|it| !self.is_canary(it));
         Ok(items)
+    }
+
+    fn is_canary(&self, found: &ReadItem) -> bool {
+        let known = self.deliveries.as_ref().zip(found.item);
+        known.is_some_and(|(deliveries, item)| lock(&deliveries.canaries).contains(item))
     }
 
     /// Repeats `call` for up to [`FINISH_TIMEOUT`]. The error is the reason of the last attempt.
@@ -384,7 +386,9 @@ async fn read_back(shared: Arc<Shared>) -> ReadBackSummary {
         let (shared, replicas) = (Arc::clone(&shared), Arc::clone(&replicas));
         async move {
             let read = shared.read(log).await;
-            replicas.compare(&read, &read.log, timeout).await;
+            replicas
+                .compare(&read, &read.log, timeout, |it| !shared.is_canary(it))
+                .await;
             read
         }
     };

@@ -6,13 +6,14 @@ use super::*;
 
 const SEEDS_PER_KIND: u64 = 4;
 /// Each kind of run is one fault, and one bug that it brings out or none.
-const KINDS: u64 = 30;
+const KINDS: u64 = 31;
 const TIMEOUT_MS: f64 = 500.0;
 
 /// What must follow from a run's bug.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Truth {
     Passes,
+    IsInconclusive,
     /// This check is violated.
     Violates(&'static str),
 }
@@ -150,7 +151,8 @@ impl Script {
                 (Bug::None, Passes)
             }
             22 => {
-                (script.features.shards, script.topics) = (rng.random_range(2..4), 0);
+                // With three shards, all inboxes of a shard would be on one node.
+                (script.features.shards, script.topics) = (2, 0);
                 (Bug::LosesShard(node), Violates("node-recovery"))
             }
             23 => {
@@ -161,15 +163,26 @@ impl Script {
             24 => {
                 (script.step, script.later_step) = (hold("disconnect"), Some(CRASH));
                 script.allows_loss = false;
-                (Bug::ForgetsOfflineAfterCrash, Violates("liveness"))
+                (script.users, script.topics) = (rng.random_range(9..14), 1);
+                (
+                    Bug::ForgetsOfflineAfterCrash([node, rng.random_range(0..NODES)]),
+                    Violates("liveness"),
+                )
             }
             25 => {
                 script.features.read = Read::Replicas;
                 (Bug::ReturnsEmpty(node), Violates("node-recovery"))
             }
             26 => {
-                (script.allows_loss, script.features.read) = (false, Read::History);
-                (Bug::StoresNothing, Violates("lost-acked"))
+                script.features.read = Read::History;
+                (
+                    Bug::StoresNothing,
+                    if script.allows_loss {
+                        Truth::IsInconclusive
+                    } else {
+                        Violates("lost-acked")
+                    },
+                )
             }
             kind @ (27 | 28) => {
                 (script.users, script.devices, script.topics, script.has_groups) = (8, 3, 2, true);
@@ -178,6 +191,12 @@ impl Script {
                     27 => (Bug::DropsOneMemberAfterCrash, Violates("liveness")),
                     _ => (Bug::IsLossyWithIdleMembers, Passes),
                 }
+            }
+            30 => {
+                // The users of the third node take seconds to log in elsewhere, and send nothing meanwhile.
+                (script.users, script.devices, script.topics) = (rng.random_range(500..700), 1, 0);
+                (script.features.shards, script.step) = (1, format!("crash: 2, heal_after: {lasts_ms}ms"));
+                (Bug::None, Passes)
             }
             29 => {
                 script.has_dependent = true;
@@ -223,18 +242,23 @@ impl Script {
             load["system"] = "second".into();
             loads.push(load);
         }
+        if self.bug == Bug::WaitsForCrashedNode {
+            // Its long timeout must not excuse the late deliveries of the first load.
+            loads.push(json!({ "system": "main", "send": { "users": 3 }, "rate": "1/s", "timeout": "5s" }));
+        }
         let later = self
             .later_step
             .map(|step| format!("{{ at: 9s, system: main, {step} }}"))
             .unwrap_or_default();
-        let success = if self.bug == Bug::IsLossyWithIdleMembers {
-            80
+        // A rate of random loss takes longer to estimate.
+        let (success, steady) = if self.bug == Bug::IsLossyWithIdleMembers {
+            (70, 20)
         } else {
-            99
+            (99, 2)
         };
         let yaml = format!(
             "version: 2\nname: sessions\ndescription: Sessions.\nseed: {}\nsystems: {systems}\nload: {}\n\
-             steady_state: {{ for: 2s, timeout: 10s, require: ['send.success >= 99%', 'deliver.success >= {success}%'] }}\n\
+             steady_state: {{ for: {steady}s, timeout: 30s, require: ['send.success >= 99%', 'deliver.success >= {success}%'] }}\n\
              steps: [{{ at: 1s, system: main, {} }}, {later}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
              expect: {{ bystander_loss_percent: {bystander_loss}, slo: ['send[system:main].disconnects < 10000', 'deliver[system:main].lost < 10000'] }}\n",
             self.seed,
@@ -254,6 +278,7 @@ async fn check(seed: u64) -> bool {
     let what = format!("{script:?}: {:?}", outcome.reasons);
     match script.truth {
         Truth::Passes => assert_eq!(exit(&outcome), Exit::Pass, "{what}"),
+        Truth::IsInconclusive => assert_eq!(exit(&outcome), Exit::Inconclusive, "{what}"),
         Truth::Violates(check) => {
             let finding = results.findings.iter().find(|it| it.name == check).unwrap();
             assert_eq!(finding.verdict, Verdict::Fail, "{what}");
@@ -266,10 +291,11 @@ async fn check(seed: u64) -> bool {
     }
 
     let probes = if script.features.shards > 0 { PROBES } else { 0 };
+    let others = probes + if script.bug == Bug::WaitsForCrashedNode { 3 } else { 0 };
     let closed = state
         .closed
         .iter()
-        .filter(|user| **user <= script.users + probes)
+        .filter(|user| **user <= script.users + others)
         .count();
     assert_eq!(
         results.budgets[0].actual,
@@ -306,6 +332,9 @@ async fn check(seed: u64) -> bool {
             assert!(error.abs() < 300.0, "{name} is off by {error} ms in {what}");
         }
     }
+    let has_crash = script.step.starts_with("crash") || script.later_step == Some(CRASH);
+    let is_unjudged = outcome.summary.contains("without a `status` from the driver");
+    assert_eq!(is_unjudged, has_crash && script.features.shards == 0, "{what}");
     let mut problems = Vec::new();
     crate::check_relations(&results.rows, TIMEOUT_MS, &mut problems);
     assert!(problems.is_empty(), "{problems:?} in {what}");

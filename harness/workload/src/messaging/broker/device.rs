@@ -53,6 +53,8 @@ pub(super) struct SessionState {
     pub(super) pinned_node: Mutex<Option<usize>>,
     /// The session does not log in while this is set.
     pub(super) is_kept_offline: watch::Sender<bool>,
+    /// When its last connection was closed, in nanoseconds.
+    pub(super) closed_at: AtomicU64,
     /// The number of markers that have arrived on its own connections.
     pub(super) markers_received: AtomicU64,
     /// The node of its first connection.
@@ -310,6 +312,7 @@ impl Device for BrokerDevice {
         state.is_away.store(*ended == Ended::Disconnected, Ordering::Relaxed);
         let link = state.link.send_replace(None);
         if let Some(link) = link {
+            state.closed_at.store(self.now().0, Ordering::Relaxed);
             self.shared.disconnect(link.connection).await;
         }
         if !matches!(ended, Ended::Failed(_)) {

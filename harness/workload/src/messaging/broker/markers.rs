@@ -28,6 +28,9 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
 /// The remaining markers are given up when none has arrived for this long.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 const IN_FLIGHT_MAX: usize = 256;
+/// If the system may lose messages, the health check after a failed one sends this many markers in each direction, so that
+/// random loss does not make a node look broken.
+const LOSSY_HEALTH_MARKERS: usize = 4;
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
 /// For how long a successful login counts for a node's health.
 const LOGIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,6 +89,8 @@ pub(super) struct Path {
     unreached: Arc<Unreached>,
     /// Whether a marker that was acknowledged but not delivered is followed by another.
     pub(super) resends: bool,
+    /// How many markers a test sends, of which one must arrive.
+    copies: usize,
     /// Whether it is part of the final checks. Its markers are then as large as the load's messages, and must be stored.
     pub(super) is_final: bool,
     /// Whether the system has acknowledged one of its markers.
@@ -100,6 +105,7 @@ impl Path {
             sender,
             unreached: Arc::new(Unreached::new(recipients)),
             resends: true,
+            copies: 1,
             is_final: false,
             is_acknowledged: false,
             error: None,
@@ -123,10 +129,12 @@ impl Path {
     /// Sends a marker, and fails unless all recipients get it within the load's timeout. If it arrives later, it still
     /// counts for the next test.
     async fn test(&mut self, shared: &Shared) -> Result<(), String> {
-        let sent = match self.is_acknowledged && !self.resends {
-            true => Ok(()),
-            false => self.send(shared).await,
-        };
+        let mut sent = Ok(());
+        for _ in (0..self.copies).filter(|_| self.resends || !self.is_acknowledged) {
+            if sent.is_ok() {
+                sent = self.send(shared).await;
+            }
+        }
         if sent.is_ok() {
             self.is_acknowledged = true;
             let mut unreached = self.unreached.subscribe();
@@ -322,7 +330,7 @@ pub(super) async fn monitor(shared: Arc<Shared>, node: usize) {
     let own = monitors.start + node;
     let others = (own + 1..monitors.end).chain(monitors.start..own);
     let mut others: Vec<usize> = others.collect();
-    let mut login_due = Nanos(0);
+    let (mut login_due, mut copies) = (Nanos(0), 1);
     while !engine.is_stopping() {
         let (sent, members) = (engine.clock.now(), shared.nodes());
         if members.contains(&node) {
@@ -330,8 +338,10 @@ pub(super) async fn monitor(shared: Arc<Shared>, node: usize) {
                 |slot: &usize| members.contains(&(slot - monitors.start)) && shared.states[*slot].link().is_some();
             let partner = others.iter().copied().find(is_up).unwrap_or(own);
             let pick = balancer.pick(&Route::pinned(node));
-            let [mut out, mut back] =
-                [(own, partner), (partner, own)].map(|(sender, recipient)| Path::new(sender, [recipient].into()));
+            let [mut out, mut back] = [(own, partner), (partner, own)].map(|(sender, recipient)| Path {
+                copies,
+                ..Path::new(sender, [recipient].into())
+            });
             let mut error = match shared.states[own].link() {
                 None => Some(format!("{NOT_CONNECTED}: {}", shared.states[own].ended.borrow().1)),
                 Some(_) => {
@@ -345,6 +355,11 @@ pub(super) async fn monitor(shared: Arc<Shared>, node: usize) {
                     login_due = sent.plus(LOGIN_INTERVAL);
                 }
             }
+            copies = if error.is_some() && shared.sessions.allows_loss() {
+                LOSSY_HEALTH_MARKERS
+            } else {
+                1
+            };
             match (&error, others.iter().position(|it| *it == partner)) {
                 (None, _) => pick.into_iter().for_each(|pick| pick.succeeded()),
                 // The fault may be the partner's.

@@ -11,7 +11,7 @@ mod storage;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -19,7 +19,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, Event, HarnessEvent, HarnessKind, Subject, SubscriptionLeaders},
+    history::{Class, Event, HarnessEvent, HarnessKind, SessionsSetUp, Subject},
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 
@@ -70,8 +70,8 @@ struct Shared {
     traffic: Arc<Traffic>,
     /// When the last message arrived, in nanoseconds.
     last_delivery: AtomicU64,
-    /// Whether the system has acknowledged a message of the load while one of its recipients was offline.
-    has_sent_to_offline: AtomicBool,
+    /// The longest that a recipient had been offline when a message of the load to it was acknowledged.
+    longest_offline: Mutex<Option<Duration>>,
     markers: Markers,
 }
 
@@ -124,7 +124,7 @@ impl Broker {
             first_logins: Semaphore::new(FIRST_LOGINS_MAX),
             has_accepted_login: (0..nodes).map(|_| AtomicBool::new(false)).collect(),
             last_delivery: AtomicU64::new(0),
-            has_sent_to_offline: AtomicBool::new(false),
+            longest_offline: Mutex::default(),
             markers: Markers::default(),
         };
         Ok(Self {
@@ -168,10 +168,14 @@ impl Shared {
         self.states[slot].link()?.node
     }
 
-    /// Returns whether neither the session nor another member of its consumer group is connected.
-    fn is_offline(&self, slot: usize) -> bool {
+    /// Returns since when neither the session nor another member of its consumer group has been connected.
+    fn offline_since(&self, slot: usize) -> Option<Nanos> {
         let mut members = self.population.members[slot].group.clone();
-        members.all(|member| self.states[member].link.borrow().is_none())
+        members.try_fold(Nanos(0), |since, member| {
+            let state = &self.states[member];
+            let closed = Nanos(state.closed_at.load(Ordering::Relaxed));
+            state.link().is_none().then(|| since.max(closed))
+        })
     }
 
     fn node_name(&self, node: Option<usize>) -> Option<&str> {
@@ -220,13 +224,13 @@ impl Service for Broker {
         let shared = &self.shared;
         let all = Vec::from_iter(shared.population.members.iter().map(|it| it.session.clone()));
         shared.sessions.set_up(&all).await.map_err(WorkloadError::Incomplete)?;
-        if shared.sessions.has_subscription_leaders() {
-            let (system, at) = (shared.engine.system.clone(), shared.engine.clock.now());
-            shared
-                .engine
-                .recorder
-                .record(Event::custom(SubscriptionLeaders { system, at }));
-        }
+        let loads = shared.loads.iter().zip(shared.population.users_by_load());
+        shared.engine.recorder.record(Event::custom(SessionsSetUp {
+            system: shared.engine.system.clone(),
+            at: shared.engine.clock.now(),
+            has_subscription_leaders: shared.sessions.has_subscription_leaders(),
+            timeouts_ms: loads.map(|(load, users)| (users, load.op_timeout_ms)).collect(),
+        }));
         let weak = Arc::downgrade(shared);
         let sink = move |connection, event: ConnectionEvent<'_>| {
             weak.upgrade().map_or(Ok(()), |it| it.on_event(connection, event))

@@ -37,12 +37,17 @@ const MARKERS_PER_NODE: usize = 48;
 /// A marker that is not sent again may have to wait for the system's own redelivery.
 const REDELIVERY_PATIENCE: Duration = Duration::from_secs(40);
 /// If the system may lose messages, a consumer group gets this many markers for each member. A member counts as deaf if it
-/// gets none while at least half its share is lost.
-const LOSSY_MARKERS_PER_MEMBER: usize = 16;
+/// gets none while two thirds of its share are lost.
+const LOSSY_MARKERS_PER_MEMBER: usize = 48;
 /// Further members of a topic send a marker too, as long as that takes at most this many deliveries in total.
 const DELIVERIES_MAX: usize = 2000;
 /// The check of offline delivery considers this many senders of each inbox.
 const OFFLINE_SENDERS_MAX: usize = 32;
+/// Its sessions are offline for as long as those of the load were, up to this time. A system may keep a session for a
+/// moment after its connection has closed, and use its store for offline users only afterwards.
+const OFFLINE_MAX: Duration = Duration::from_secs(3);
+/// A session cannot send while it is offline, so the check takes several rounds.
+const OFFLINE_ROUNDS_MAX: usize = 8;
 
 /// Sends a marker to each connected session, from one of its senders. In small topics, each member sends one.
 pub(super) async fn check_sessions(shared: &Arc<Shared>) {
@@ -91,11 +96,12 @@ pub(super) async fn check_group_members(shared: &Arc<Shared>) {
             lost.entry(recipient).or_default().push(path);
         }
     }
-    lost.retain(|_, lost| 2 * lost.len() >= LOSSY_MARKERS_PER_MEMBER);
     let mut broken = Vec::new();
     for (recipient, lost) in lost {
         let deaf = group(recipient).filter(|slot| is_connected(slot) && received(*slot) == before[slot]);
-        broken.extend(deaf.map(|slot| BrokenPath {
+        // If the loss is too small for all idle members, the system has chosen the others and loses at random.
+        let is_explained = 3 * lost.len() >= 2 * LOSSY_MARKERS_PER_MEMBER * deaf.clone().count();
+        broken.extend(deaf.filter(|_| is_explained).map(|slot| BrokenPath {
             device: population.members[slot].session.device,
             to: shared.node_name(shared.node_of(slot)).map(str::to_owned),
             error: format!("this member got no marker, and its consumer group lost {}", lost.len()),
@@ -115,44 +121,87 @@ pub(super) async fn check_group_members(shared: &Arc<Shared>) {
 /// Sends markers to sessions while they are offline, if the load did so and the system must not lose messages. A later fault
 /// may have broken what kept those messages.
 pub(super) async fn check_offline_delivery(shared: &Arc<Shared>) {
-    if shared.sessions.allows_loss() || !shared.has_sent_to_offline.load(Ordering::Relaxed) {
+    let longest = *lock(&shared.longest_offline);
+    let Some(longest) = longest.filter(|_| !shared.sessions.allows_loss()) else {
         return;
+    };
+    let (mut sent, mut unsent, mut covered) = (Vec::new(), 0, BTreeSet::new());
+    for round in 0.. {
+        let (paths, offline) = offline_paths(shared, &mut covered);
+        if paths.is_empty() {
+            break;
+        } else if round >= OFFLINE_ROUNDS_MAX {
+            unsent += paths.len();
+            continue;
+        }
+        for path in send_while_offline(shared, paths, &offline, longest.min(OFFLINE_MAX)).await {
+            unsent += usize::from(!path.is_acknowledged);
+            sent.extend(path.is_acknowledged.then_some(path));
+        }
+        let is_away = |slot: &usize| shared.states[*slot].link().is_none();
+        if !wait_until(shared, || !offline.iter().any(is_away)).await {
+            unsent += 1;
+            break;
+        }
     }
-    let (mut paths, offline) = offline_paths(shared);
-    for slot in &offline {
+    check(shared, PathKind::ToOfflineSession, sent, unsent).await;
+}
+
+/// Takes the sessions `offline`, sends a marker along each path after `pause`, and lets the sessions log in again.
+async fn send_while_offline(
+    shared: &Shared,
+    mut paths: Vec<Path>,
+    offline: &BTreeSet<usize>,
+    pause: Duration,
+) -> Vec<Path> {
+    for slot in offline {
         let state = &shared.states[*slot];
         *lock(&state.pinned_node) = shared.node_of(*slot);
         state.is_kept_offline.send_replace(true);
         state.log_in_again.notify_one();
     }
     let clock = shared.engine.clock;
-    let deadline = clock.now().plus(LOGIN_TIMEOUT);
-    while clock.now() < deadline && offline.iter().any(|slot| shared.states[*slot].link().is_some()) {
-        clock.sleep(POLL_INTERVAL).await;
-    }
-    for path in &mut paths {
-        path.is_final = true;
-        path.error = Some("not sent".to_owned());
-        while path.error.is_some() && clock.now() < deadline {
-            path.error = path.send_ahead(shared).await.err();
-            if path.error.is_some() {
+    if wait_until(shared, || {
+        offline.iter().all(|slot| shared.states[*slot].link().is_none())
+    })
+    .await
+    {
+        clock.sleep(pause).await;
+        let deadline = clock.now().plus(LOGIN_TIMEOUT);
+        for path in &mut paths {
+            path.is_final = true;
+            while clock.now() < deadline && path.send_ahead(shared).await.is_err() {
                 clock.sleep(4 * POLL_INTERVAL).await;
             }
         }
     }
-    for slot in &offline {
+    for slot in offline {
         shared.states[*slot].is_kept_offline.send_replace(false);
     }
-    let unsent = paths.extract_if(.., |path| path.error.is_some()).count();
-    check(shared, PathKind::ToOfflineSession, paths, unsent).await;
+    paths
 }
 
-/// Returns one path for each kind of traffic and each pair of nodes, and the sessions that must be offline for those paths.
-/// None of these sessions is the sender of a path.
-fn offline_paths(shared: &Shared) -> (Vec<Path>, BTreeSet<usize>) {
+/// Waits for sessions to log in or out. Returns false if `is_done` is still false after [`LOGIN_TIMEOUT`].
+async fn wait_until(shared: &Shared, mut is_done: impl FnMut() -> bool) -> bool {
+    let clock = shared.engine.clock;
+    let deadline = clock.now().plus(LOGIN_TIMEOUT);
+    while !is_done() {
+        if clock.now() >= deadline {
+            return false;
+        }
+        clock.sleep(POLL_INTERVAL).await;
+    }
+    true
+}
+
+/// Whether a message goes to a topic, its shard, and the nodes of its sender and its recipient.
+type Traffic = ((bool, String), Option<usize>, Option<usize>);
+
+/// Returns one path for each kind of traffic and each pair of nodes that is not yet `covered`, and the sessions that must
+/// be offline for those paths. It leaves out the paths whose sender is one of these sessions.
+fn offline_paths(shared: &Shared, covered: &mut BTreeSet<Traffic>) -> (Vec<Path>, BTreeSet<usize>) {
     let is_connected = |slot: &usize| shared.states[*slot].link().is_some();
-    let (mut paths, mut covered) = (Vec::new(), BTreeSet::new());
-    let (mut offline, mut online) = (BTreeSet::new(), BTreeSet::new());
+    let (mut paths, mut offline, mut online) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for (_, inbox) in shared.population.used_inboxes() {
         let traffic = (inbox.is_topic, shared.client.shard_of(&inbox.address));
         let senders = inbox
@@ -259,12 +308,8 @@ async fn send_home(shared: &Shared, nodes: &[usize], mut slots: BTreeSet<usize>)
             state.log_in_again.notify_one();
         }
     }
-    let clock = shared.engine.clock;
-    let deadline = clock.now().plus(LOGIN_TIMEOUT);
-    while !slots.is_empty() && clock.now() < deadline {
-        clock.sleep(POLL_INTERVAL).await;
-        slots.retain(is_away);
-    }
+    wait_until(shared, || !slots.iter().any(is_away)).await;
+    slots.retain(is_away);
     slots
 }
 

@@ -159,6 +159,14 @@ impl Population {
         (ring[index] + round / partners % devices, self.members[recipient].inbox)
     }
 
+    /// Returns the numbers of each load's users.
+    pub(super) fn users_by_load(&self) -> impl Iterator<Item = Range<u64>> {
+        self.circles.iter().scan(1, |next, circle| {
+            let first = std::mem::replace(next, *next + circle.ring.len() as u64);
+            Some(first..*next)
+        })
+    }
+
     /// Returns the inboxes that a load or a probe writes to, with their indexes.
     pub(super) fn used_inboxes(&self) -> impl Iterator<Item = (usize, &Inbox)> {
         self.inboxes.iter().enumerate().filter(|(_, it)| !it.senders.is_empty())

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Once, atomic::Ordering};
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, lock},
     history::{Class, Subject},
 };
 
@@ -108,11 +108,16 @@ async fn send(shared: &Shared, (slot, inbox): (usize, usize), intent: &Intent, m
                 .register(intent.id, intent.intended, sessions.map(session_number));
         });
         let node = shared.node_name(link.node).inspect(|node| route.set_node(node));
-        let mut recipients = shared.population.inboxes[inbox].subscribers.iter();
-        let offline = recipients.find(|slot| shared.is_offline(**slot));
+        let (sent, recipients) = (engine.clock.now(), shared.population.inboxes[inbox].subscribers.iter());
+        let offline = recipients
+            .filter_map(|slot| Some((shared.offline_since(*slot)?, *slot)))
+            .min();
         let result = shared.sessions.send(link.connection, message, policy.timeout).await;
-        if result.is_ok() && offline.is_some_and(|slot| shared.is_offline(*slot)) {
-            shared.has_sent_to_offline.store(true, Ordering::Relaxed);
+        if let Some((since, slot)) = offline.filter(|_| result.is_ok())
+            && shared.offline_since(slot) == Some(since)
+        {
+            let mut longest = lock(&shared.longest_offline);
+            *longest = (*longest).max(Some(sent.since(since)));
         }
         let answered_by = node.filter(|_| result.is_ok()).map(str::to_owned);
         AttemptResult { result, answered_by }

@@ -118,7 +118,9 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
                 changes: Vec::new(),
             };
             let address = &shared.population.inboxes[inbox].address;
-            replicas.compare(&read, address, READ_TIMEOUT).await;
+            replicas
+                .compare(&read, address, READ_TIMEOUT, |it| !is_marker(it))
+                .await;
             read
         }
     };
