@@ -122,9 +122,9 @@ pub(crate) fn main(args: &Args) -> Ended {
     }
     match args.format {
         Format::Human => {
-            let count = |readings: &Readings| readings.runs.values().sum::<usize>();
+            let count = |readings: &Readings| report::runs(readings.runs.values().sum());
             out(&format!(
-                "A  {}, {} runs\nB  {}, {} runs\n\n{}",
+                "A  {}, {}\nB  {}, {}\n\n{}",
                 args.a.display(),
                 count(&a),
                 args.b.display(),
@@ -142,11 +142,17 @@ pub(crate) fn main(args: &Args) -> Ended {
 /// Returns the exit code and its reason, unless the runs show that B is no worse than A.
 fn verdict(args: &Args, a: &Readings, b: &Readings, comparison: &report::Comparison) -> Option<(Exit, String)> {
     if b.violated > 0 {
-        Some((Exit::Violation, format!("{} runs of B violated a check", b.violated)))
+        Some((
+            Exit::Violation,
+            format!("{} of B violated a check", report::runs(b.violated)),
+        ))
     } else if comparison.is_worse() {
         Some((Exit::Budget, "B is worse than A".to_owned()))
     } else if b.failed > 0 && (a.failed == 0 || args.strict) {
-        Some((Exit::Budget, format!("{} runs of B exceeded a budget", b.failed)))
+        Some((
+            Exit::Budget,
+            format!("{} of B exceeded a budget", report::runs(b.failed)),
+        ))
     } else {
         why_undecided(args, a, b, comparison).map(|why| (Exit::Inconclusive, format!("inconclusive: {why}")))
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use firedrill::{
-    plan,
+    plan::{self, Plan},
     scenario::{LoadedScenario, OnSystemError, Problem, ScenarioError, load_preset},
 };
 use firedrill_core::base::Exit;
@@ -12,17 +12,19 @@ use serde_json::json;
 use crate::{
     error::{Ended, OrExit as _, fail},
     output::{Format, colour, github, note, out, out_json},
-    scenarios,
+    runtime, scenarios,
 };
 
 const EXAMPLES: &str = "\
 Examples:
   firedrill validate scenarios/chat/fault/leader-kill.yaml
-  firedrill validate scenarios/                 validate every .yaml file below scenarios/
+  firedrill validate --any-machine scenarios/   validate every .yaml file below scenarios/, even without its servers
+  firedrill validate --start-driver my.yaml     also check that the driver has the features that my.yaml needs
   firedrill validate --format github my/*.yaml  annotate errors in a pull request
 
-Exits with 3 if a file is invalid, and with 4 if no backend of this build can run it. A scenario that needs another
-backend than the default, or a program that this machine lacks, gets a note and is still valid.";
+Exits with 3 if a file is invalid. Exits with 4 if no backend of this build can run it, or if this machine lacks something
+that it needs, such as a program. A scenario that needs another backend than the default gets a note and is still valid.
+Without --start-driver, nothing that a scenario names is executed.";
 
 /// Arguments of `validate`.
 #[derive(Debug, clap::Args)]
@@ -34,6 +36,12 @@ pub(crate) struct Args {
     /// Use another system: a preset, a preset file or a scenario file; see `firedrill list presets`
     #[arg(long, value_name = "FILE_OR_PRESET")]
     system: Option<String>,
+    /// Accept a scenario although this machine lacks a program or a capability that it needs
+    #[arg(long)]
+    any_machine: bool,
+    /// Start each driver, without its system, and check its features against the loads and steps
+    #[arg(long, conflicts_with = "any_machine")]
+    start_driver: bool,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
@@ -47,6 +55,8 @@ struct Finding {
     unsupported: Option<String>,
     /// What this machine lacks to run a valid scenario, such as a program.
     missing: Option<String>,
+    /// Whether it has a driver whose features were not checked.
+    has_unasked_driver: bool,
     exit: Exit,
 }
 
@@ -72,8 +82,8 @@ pub(crate) fn main(args: &Args) -> Ended {
     }
     let findings: Vec<Finding> = files
         .iter()
-        .map(|path| validate_file(path, args.system.as_deref()))
-        .collect();
+        .map(|path| validate_file(path, args))
+        .collect::<Result<_, _>>()?;
     match args.format {
         Format::Human => findings.iter().for_each(print_human),
         Format::Github => findings.iter().for_each(annotations),
@@ -90,12 +100,23 @@ fn refusal(loaded: &LoadedScenario, backend: &str) -> Option<(Exit, String)> {
     }
 }
 
-fn validate_file(path: &std::path::Path, system: Option<&str>) -> Finding {
+/// Returns why a run would stop at one of the plan's drivers, if it would.
+fn ask_drivers(plan: &Plan) -> Ended<Option<String>> {
+    let log = tempfile::NamedTempFile::new().or_fail_to("create a file for the driver's output", Exit::Internal)?;
+    let mut missing = None;
+    runtime::try_block_on(async {
+        missing = plan::missing_in_drivers(plan, log.path()).await;
+        Ok(Exit::Pass)
+    })?;
+    Ok(missing)
+}
+
+fn validate_file(path: &std::path::Path, args: &Args) -> Ended<Finding> {
     // The scenario must also be valid in each of its profiles.
     let scenario = || scenarios::load(path).and_then(|loaded| loaded.all_profiles().map(|_| loaded));
     let mut loaded = load_preset(path).unwrap_or_else(scenario);
     let mut unsupported = None;
-    if let (Ok(own), Some(system)) = (&loaded, system) {
+    if let (Ok(own), Some(system)) = (&loaded, &args.system) {
         match own.on_system(system) {
             Ok(moved) => loaded = Ok(moved),
             Err(OnSystemError::Invalid(error)) => loaded = Err(error),
@@ -116,20 +137,36 @@ fn validate_file(path: &std::path::Path, system: Option<&str>) -> Finding {
         unsupported = Some(why);
     }
     let runnable = loaded.as_ref().ok().filter(|_| unsupported.is_none());
-    Finding {
-        missing: runnable.and_then(|own| plan::missing(&plan::plan(own, None, backends[0].name).ok()?)),
+    let plan = runnable.and_then(|own| plan::plan(own, None, backends[0].name).ok());
+    let mut missing = plan.as_ref().and_then(plan::missing);
+    if let Some(plan) = plan.as_ref().filter(|_| args.start_driver && missing.is_none()) {
+        missing = ask_drivers(plan)?;
+    }
+    if missing.is_some() && !args.any_machine {
+        exit = Exit::Capability;
+    }
+    let has_driver = runnable.is_some_and(|own| own.scenario.systems().iter().any(|(_, it)| it.has_driver()));
+    Ok(Finding {
+        missing,
+        has_unasked_driver: has_driver && !args.start_driver && !args.any_machine,
         path: path.display().to_string(),
         result: loaded.map(|loaded| loaded.scenario.name.to_string()),
         unsupported,
         exit,
-    }
+    })
 }
 
 fn print_human(finding: &Finding) {
     match &finding.result {
         Ok(name) if finding.exit != Exit::Pass => {
             out(&format!("refused {} {name}\n", finding.path));
-            note(finding.unsupported.as_deref().unwrap_or_default());
+            note(
+                finding
+                    .unsupported
+                    .as_ref()
+                    .or(finding.missing.as_ref())
+                    .map_or("", String::as_str),
+            );
         }
         Ok(name) => {
             let why = finding.unsupported.as_ref();
@@ -137,6 +174,8 @@ fn print_human(finding: &Finding) {
             out(&format!("ok      {} {name}{remark}\n", finding.path));
             if let Some(why) = &finding.missing {
                 note(&format!("this machine cannot run it yet: {why}"));
+            } else if finding.has_unasked_driver {
+                note("the driver's features were not checked; add --start-driver to check them");
             }
         }
         Err(error) => {
@@ -151,7 +190,7 @@ fn annotations(finding: &Finding) {
         let text = Vec::from_iter([&it.message].into_iter().chain(&it.help).cloned()).join("; ");
         out(&github("error", &finding.path, it.line, it.column, &text));
     }
-    if let Some(why) = &finding.unsupported {
+    if let Some(why) = finding.unsupported.as_ref().or(finding.missing.as_ref()) {
         let level = if finding.exit == Exit::Pass { "notice" } else { "error" };
         out(&github(level, &finding.path, 0, 0, why));
     }

@@ -556,10 +556,11 @@ impl<'a> OneSeries<'a, '_> {
 
     /// Returns whether `run` is a steady series of failures of a whole shard, which the successes of other shards would hide.
     fn is_shard_down(&self, run: &[&Sample<'_>]) -> bool {
+        if !matches!(self.key, Key::Shard(_)) || self.shards.len() < 2 {
+            return false;
+        }
         let failures = Vec::from_iter(run.iter().filter(|s| !s.ok).map(|s| s.intended));
-        matches!(self.key, Key::Shard(_))
-            && self.shards.len() > 1
-            && failures.chunk_by(|a, b| a == b).count() >= STEADY_MIN
+        failures.chunk_by(|a, b| a == b).count() >= STEADY_MIN
             && failures[failures.len() - 1].since(failures[0]) >= BLIP_MAX
     }
 

@@ -344,9 +344,7 @@ pub(crate) fn violation(finding: &Finding) -> (Exit, String) {
 fn unlimited_storage_loss(history: &History) -> impl Iterator<Item = String> {
     let is_limited = |system: &SystemView| {
         let mut budgets = history.plan().expect.slo.iter();
-        budgets.any(|it| {
-            it.class == "send" && it.metric.name == "lost" && it.system().is_none_or(|name| name == system.name)
-        })
+        budgets.any(|it| it.class == "send" && it.limits_loss_of(&system.name))
     };
     let lossy = history
         .systems

@@ -193,6 +193,12 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
     }
 }
 
+/// Returns `1 run` or `2 runs`.
+#[must_use]
+pub fn runs(count: usize) -> String {
+    format!("{count} run{}", if count == 1 { "" } else { "s" })
+}
+
 fn notes(a: &Readings, b: &Readings) -> Vec<String> {
     let mut notes = Vec::new();
     for (name, here, there) in [("A", a, b), ("B", b, a)] {
@@ -200,16 +206,17 @@ fn notes(a: &Readings, b: &Readings) -> Vec<String> {
             notes.push(format!("only {name} has runs of {scenario}: not compared"));
         }
         if here.excluded > 0 {
-            notes.push(format!("{} runs of {name} did not complete: excluded", here.excluded));
+            notes.push(format!("{} of {name} did not complete: excluded", runs(here.excluded)));
         }
         if here.failed > 0 {
             notes.push(format!(
-                "{} runs of {name} failed, {} of them by violating a check",
-                here.failed, here.violated
+                "{} of {name} failed, {} by violating a check",
+                runs(here.failed),
+                here.violated
             ));
         }
         if here.inconclusive > 0 {
-            notes.push(format!("{} runs of {name} are inconclusive", here.inconclusive));
+            notes.push(format!("{} of {name} ended inconclusive", runs(here.inconclusive)));
         }
     }
     let names = a.versions.keys().chain(b.versions.keys());
@@ -509,9 +516,9 @@ mod tests {
         b.add_run(Some(&other));
         let notes = compare(&a, &b, &[]).notes.join("\n");
         for expected in [
-            "1 runs of A did not complete",
+            "1 run of A did not complete",
             "only B has runs of another",
-            "1 runs of B are inconclusive",
+            "1 run of B ended inconclusive",
             "build differs: A release; B debug, release",
         ] {
             assert!(notes.contains(expected), "{expected}: {notes}");

@@ -105,8 +105,9 @@ pub(crate) fn verdict_word(analysis: &RunAnalysis) -> &'static str {
 /// Returns whether a node was broken at the end, or a marker or a read through a node failed after the load.
 fn fails_at_end(history: &History, system: &SystemView) -> bool {
     let (mut paths, mut reads) = (system.events::<PathsChecked>(), system.events::<ReplicaRead>());
+    let is_unread = |it: &ReplicaRead| it.error.is_some() && !history.plan().expect.standby_nodes.contains(&it.node);
     paths.any(|it| !it.broken.is_empty() || it.undecided > 0)
-        || reads.any(|it| system.defect_of(it).is_some())
+        || reads.any(|it| is_unread(it) || system.defect_of(it).is_some())
         || node_results(history, system)
             .iter()
             .any(|it| it.state == NodeState::Broken)

@@ -49,7 +49,7 @@ mod validity;
 
 pub use analysis::{Analyzer, RunAnalysis, analyze, analyze_events};
 pub use budget::{BudgetResult, BudgetVerdict};
-pub use compare::{Change, Comparison, MetricComparison, compare};
+pub use compare::{Change, Comparison, MetricComparison, compare, runs};
 pub use extension::{Registered, ReportExtension, Section};
 pub use files::{ALL as OUTPUTS, Output, write_all};
 #[doc(hidden)]

@@ -155,14 +155,10 @@ pub fn spread_table(readings: &Readings) -> String {
         out.push_str("  a 95 % interval for the median needs at least six runs; use --repeat 6 or more\n");
     }
     if readings.excluded > 0 {
-        let _ = writeln!(
-            out,
-            "  {} runs are excluded because they did not complete",
-            readings.excluded
-        );
+        let _ = writeln!(out, "  {} did not complete: excluded", crate::runs(readings.excluded));
     }
     if readings.inconclusive > 0 {
-        let _ = writeln!(out, "  {} of the runs are inconclusive", readings.inconclusive);
+        let _ = writeln!(out, "  {} ended inconclusive", crate::runs(readings.inconclusive));
     }
     out
 }
@@ -253,7 +249,7 @@ mod tests {
             assert!(line.contains(expected), "{line}");
         }
         assert!(table.contains("drill, 4 runs"), "{table}");
-        assert!(table.contains("1 runs are excluded") && table.contains("1 of the runs are inconclusive"));
+        assert!(table.contains("1 run did not complete") && table.contains("1 run ended inconclusive"));
         assert!(table.contains("--repeat 6"), "{table}");
         let many = spread_table(&readings(&[1, 2, 3, 4, 5, 6].map(|n| json!(f64::from(n) * 1000.0))));
         assert!(

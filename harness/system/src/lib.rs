@@ -37,7 +37,7 @@ pub use capabilities::{
 pub use command::admin_spec::{AdminSpec, INITIAL_RELEASE, Operations, Release, Role};
 pub use command::{
     Command, ambiguous_port, loopback_isolation, missing, missing_driver, missing_for_clock_faults, needs_namespaces,
-    why_not_isolated,
+    start_driver_alone, why_not_isolated,
 };
 pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;

@@ -242,7 +242,8 @@ pub trait OpClient: Send + Sync + 'static {
         unsupported("read")
     }
 
-    /// Returns whether [`OpClient::read_through`] works. Each serving node is then asked for every log at the end.
+    /// Returns whether [`OpClient::read_through`] works. Each node is then asked for every log at the end, even a
+    /// follower that has never served.
     fn reads_through_nodes(&self) -> bool {
         false
     }

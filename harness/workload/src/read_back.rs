@@ -126,8 +126,11 @@ impl ReplicaReader {
         is_load: impl Fn(&ReadItem) -> bool,
     ) {
         let clock = self.engine.clock;
-        for (index, name) in self.nodes.iter().filter(|_| read.complete) {
-            while !lock(&self.unreadable).contains(index) {
+        let is_readable = |index: &usize| read.complete && !lock(&self.unreadable).contains(index);
+        let mut waiting = Vec::from_iter(self.nodes.iter().filter(|(index, _)| is_readable(index)));
+        let mut results = BTreeMap::new();
+        while !waiting.is_empty() {
+            for (index, name) in waiting {
                 let call = || async { self.client.read_through(*index, address).await.result };
                 let found = retry(clock, timeout, format!("no result within {timeout:?}"), call).await;
                 let mut result = ReplicaRead {
@@ -144,13 +147,37 @@ impl ReplicaReader {
                     Ok(copy) => find_differences(&read.items, copy.into_iter().filter(&is_load), &mut result),
                     Err(_) => drop(lock(&self.unreadable).insert(*index)),
                 }
-                if result.missing.is_empty() || clock.now() >= self.catch_up_deadline {
-                    self.engine.recorder.record(Event::custom(result));
-                    break;
-                }
+                results.insert(*index, result);
+            }
+            add_missing_from_other_copies(&read.items, &mut results);
+            let may_lag = |index: &usize| results.get(index).is_some_and(|it| !it.missing.is_empty());
+            let has_time = clock.now() < self.catch_up_deadline;
+            waiting = self
+                .nodes
+                .iter()
+                .filter(|(index, _)| has_time && may_lag(index))
+                .collect();
+            if !waiting.is_empty() {
                 clock.sleep(RETRY_INTERVAL).await;
             }
         }
+        for result in results.into_values() {
+            self.engine.recorder.record(Event::custom(result));
+        }
+    }
+}
+
+/// Makes each copy lack the items that only other copies have. The final read may have asked the node that lost them.
+fn add_missing_from_other_copies(final_read: &[ReadItem], copies: &mut BTreeMap<usize, ReplicaRead>) {
+    let ids = |copy: &ReplicaRead| BTreeSet::from_iter(copy.extra.iter().flatten().copied());
+    let mut elsewhere = BTreeSet::from_iter(copies.values().flat_map(ids));
+    for id in final_read.iter().filter_map(|it| it.item) {
+        elsewhere.remove(&id);
+    }
+    for copy in copies.values_mut().filter(|it| it.error.is_none()) {
+        copy.missing.extend(elsewhere.difference(&ids(copy)));
+        copy.missing.sort_unstable();
+        copy.missing.dedup();
     }
 }
 

@@ -147,7 +147,13 @@ fn check_copies(history: &History, system: &SystemView, tally: &mut CheckAccumul
     for read in system.events::<ReplicaRead>() {
         let (node, log) = (&read.node, &read.log);
         if let Some(error) = &read.error {
-            if !history.plan().expect.standby_nodes.contains(node) {
+            if history.plan().expect.standby_nodes.contains(node) {
+                tally.warn(|| {
+                    format!(
+                        "the copy on the standby {node} was not checked: {log} could not be read through it ({error})"
+                    )
+                });
+            } else {
                 tally.inconclusive(|| format!("{log} could not be read through {node} after the load ({error}); list the node in `expect.standby_nodes` if that is normal"));
             }
             continue;
@@ -159,7 +165,7 @@ fn check_copies(history: &History, system: &SystemView, tally: &mut CheckAccumul
             let defect = match defect {
                 CopyDefect::Missing { first, count } => {
                     format!(
-                        "lacks {count} acknowledged writes that the final read has, such as {}",
+                        "lacks {count} acknowledged writes that another node has, such as {}",
                         describe::message(&first)
                     )
                 }

@@ -43,12 +43,17 @@ pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tall
         });
     }
     if checked.undecided > 0 {
-        tally.inconclusive(|| {
-            format!(
+        tally.inconclusive(|| match kind {
+            PathKind::ToGroupMember => format!(
+                "{} markers to consumer groups were refused, or lost while some members got none; such a member may be deaf, \
+                 or only idle",
+                checked.undecided
+            ),
+            _ => format!(
                 "{} paths could not be checked after the load: a session could not log in at its first node, or the \
                  system was too slow; see the nodes' logs",
                 checked.undecided
-            )
+            ),
         });
     }
 }

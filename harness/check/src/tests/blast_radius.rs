@@ -181,13 +181,13 @@ fn not_exercised_without_a_fault() {
     assert_eq!(found.verdict, Verdict::NotExercised);
 }
 
-#[test]
-fn ten_percent_loss_fails_unless_the_scenario_tolerates_it() {
+/// Checks a run in which every `before`th send to shard 1 fails before the fault, and every `after`th from then on.
+fn verdict_with_loss(before: u64, after: u64, tolerance: u32) -> Verdict {
     let script = Script {
         outages: vec![OutageSpec::ms(FAULT_MS, 8000, Effect::Slow(1.0))],
         ..script()
     };
-    let (mut events, mut count) = (script.events(), 0);
+    let (mut events, mut count) = (script.events(), 0_u64);
     for event in &mut events {
         if let Event::Op(op) = event
             && op.class == Class::Send
@@ -196,19 +196,66 @@ fn ten_percent_loss_fails_unless_the_scenario_tolerates_it() {
         {
             op.shard = "shard:1".to_owned();
             count += 1;
-            if count % 10 == 0 && op.intended >= Nanos::from_millis(FAULT_MS) {
+            if count.is_multiple_of(if op.intended < Nanos::from_millis(FAULT_MS) {
+                before
+            } else {
+                after
+            }) {
                 op.outcome = Outcome::Failed;
             }
         }
     }
-    for (tolerance, expected) in [(5, Verdict::Fail), (20, Verdict::Pass)] {
-        let mut header = script.header();
-        header.plan.expect.bystander_loss_percent = tolerance;
-        let found = crate::evaluate(
-            header,
-            events.clone(),
-            &[&crate::availability::blast_radius::BlastRadius],
-        );
-        assert_eq!(found[0].verdict, expected, "{found:?}");
+    let mut header = script.header();
+    header.plan.expect.bystander_loss_percent = tolerance;
+    crate::evaluate(header, events, &[&crate::availability::blast_radius::BlastRadius])[0].verdict
+}
+
+#[test]
+fn ten_percent_loss_fails_unless_the_scenario_tolerates_it() {
+    assert_eq!(verdict_with_loss(u64::MAX, 10, 5), Verdict::Fail);
+    assert_eq!(verdict_with_loss(u64::MAX, 10, 20), Verdict::Pass);
+}
+
+#[test]
+fn loss_in_the_baseline_does_not_raise_the_tolerance() {
+    assert_eq!(verdict_with_loss(50, 25, 5), Verdict::Pass);
+    // A rise from 2 % to 4 % may be random, but a rise to 20 % is not.
+    assert_eq!(verdict_with_loss(50, 25, 0), Verdict::Unknown);
+    assert_eq!(verdict_with_loss(50, 5, 0), Verdict::Fail);
+}
+
+#[test]
+fn shards_with_few_operations_are_judged_together() {
+    let mut mutate = failing("shard:1", FAULT_MS);
+    let found = run_check(|event| {
+        mutate(event);
+        if let Event::Op(op) = event
+            && op.shard == "shard:1"
+        {
+            op.shard = format!("shard:{}", 1 + op.id);
+        }
+    });
+    assert_violated(&found, &["on shards with little traffic"]);
+}
+
+#[test]
+fn operations_that_hang_until_the_next_fault_are_judged() {
+    let script = Script {
+        outages: [(FAULT_MS, 7000), (15_000, 15_500)]
+            .map(|(from, to)| OutageSpec::ms(from, to, Effect::Slow(1.0)))
+            .into(),
+        ..script()
+    };
+    let mut events = script.events();
+    for event in &mut events {
+        if let Event::Op(op) = event
+            && (op.session / 10) % 2 == 1
+        {
+            op.shard = "shard:1".to_owned();
+            if op.class == Class::Send && (7000..9000).contains(&op.intended.since(Nanos(0)).as_millis()) {
+                (op.outcome, op.done) = (Outcome::Unknown, Nanos::from_millis(15_200));
+            }
+        }
     }
+    assert_violated(&findings(&script, events)["blast-radius"], &["on shard:1"]);
 }

@@ -108,6 +108,6 @@ pub(super) fn no_command_passes_a_changed_or_truncated_history() {
     assert_output(
         &bench.output(&["compare", baseline, "."]),
         5,
-        &["1 runs of B did not complete"],
+        &["1 run of B did not complete"],
     );
 }

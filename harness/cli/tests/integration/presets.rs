@@ -228,7 +228,12 @@ pub(super) fn preset_file_is_relative_to_the_file_that_names_it() {
     let elsewhere = scenario::read("/nowhere/x.yaml", &loaded.standalone_text()).unwrap();
     assert_eq!(elsewhere.scenario, loaded.scenario);
     assert_output(
-        &bench.output(&["validate", &file, &ours, &base_file]),
+        &bench.output(&["validate", &file]),
+        4,
+        &["refused ", "needs the program `store`"],
+    );
+    assert_output(
+        &bench.output(&["validate", "--any-machine", &file, &ours, &base_file]),
         0,
         &["ok ", "needs the program `store`"],
     );

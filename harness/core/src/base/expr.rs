@@ -74,6 +74,14 @@ impl Expr {
         self.op.holds(actual, self.value)
     }
 
+    /// Returns whether the expression puts an upper limit on what `system` loses, as `send.lost < 100` does.
+    #[must_use]
+    pub fn limits_loss_of(&self, system: &str) -> bool {
+        self.metric.name == "lost"
+            && matches!(self.op, Op::Less | Op::LessOrEqual)
+            && self.system().is_none_or(|wanted| wanted == system)
+    }
+
     /// Returns the selected client group as a recovery row names it: `all`, or a label such as `zone:europe`.
     #[must_use]
     pub fn group(&self) -> String {

@@ -69,7 +69,7 @@ pub struct ReplicaRead {
     pub log: String,
     /// The node that was asked.
     pub node: String,
-    /// The items of the final read that this node did not return, or returned with another body.
+    /// The items that the final read or another node returned, and that this node did not, or returned with another body.
     pub missing: Vec<u64>,
     /// The items that it returned more often than the final read did. `None` stands for a body without an item's id.
     pub extra: Vec<Option<u64>>,
@@ -106,7 +106,7 @@ impl SystemView {
             .missing
             .iter()
             .filter_map(|id| self.item(*id))
-            .filter(|it| it.acked.is_some());
+            .filter(|it| it.acked.is_some() && it.log.as_str() == read.log);
         if let Some(first) = missing.next() {
             let (first, count) = (Box::new(first), 1 + missing.count());
             return Some(CopyDefect::Missing { first, count });

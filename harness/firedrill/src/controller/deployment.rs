@@ -122,6 +122,12 @@ impl Deployment {
                 SystemError::Driver(failure) => Halt::Driver(failure),
                 other => other.into(),
             })?;
+        if let Some(why) = system
+            .driver()
+            .and_then(|it| crate::plan::missing_status(plan, &spec.name, it))
+        {
+            return Err(Halt::Driver(why));
+        }
         let system: Arc<dyn System> = Arc::from(system);
         let engine = Engine::new(EngineParts {
             backend: Arc::clone(&backend),
@@ -163,6 +169,9 @@ impl Deployment {
         let stall_ms = timeouts.fold(plan.validity.driver_stall().as_millis(), u64::min);
         if let Some(driver) = self.system.driver() {
             driver.set_stall_limit(Duration::from_millis(stall_ms));
+            if let Some(why) = driver.missing_feature(&loads).filter(|_| closures.is_none()) {
+                return Err(Halt::Driver(why));
+            }
         }
         let workload_context = Clients {
             recorder: self.context.recorder.clone(),

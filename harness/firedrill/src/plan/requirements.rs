@@ -1,11 +1,13 @@
 //! Checks that this machine can run a plan. This is separate from planning, which gives the same result on every
 //! machine.
 
+use std::path::Path;
+
 use firedrill_backend as backend;
 use firedrill_backend::Capability;
 use firedrill_fault::ProcedureStep;
 use firedrill_system as system;
-use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
+use firedrill_system::{CommandSpec, SystemKind, SystemSpec, driver::Driver};
 
 use super::model::{Plan, shifts_clocks};
 
@@ -24,6 +26,38 @@ backend::inventory::collect!(Preflight);
 #[must_use]
 pub fn missing(plan: &Plan) -> Option<String> {
     unsupported(plan).or_else(|| missing_on_host(plan))
+}
+
+/// Starts each driver of `plan` without its system, and returns the first reason why a run would stop at that driver. The
+/// drivers' output goes to the file `log`.
+pub async fn missing_in_drivers(plan: &Plan, log: &Path) -> Option<String> {
+    for spec in &plan.systems {
+        let Some(command) = command(spec) else { continue };
+        let driver = match system::start_driver_alone(command, log).await {
+            Ok(Some(driver)) => driver,
+            Ok(None) => continue,
+            Err(error) => return Some(error.to_string()),
+        };
+        let loads = Vec::from_iter(plan.loads.iter().filter(|it| it.system == spec.name).cloned());
+        if let Some(why) = missing_status(plan, &spec.name, &driver).or_else(|| driver.missing_feature(&loads)) {
+            return Some(why);
+        }
+    }
+    None
+}
+
+/// Returns the remedy if a step on `system` must know the nodes' roles, and its `driver` does not report them.
+pub(crate) fn missing_status(plan: &Plan, system: &str, driver: &Driver) -> Option<String> {
+    let mut steps = plan
+        .steps
+        .iter()
+        .filter(|it| it.system == system && !driver.reports_status());
+    let step = steps.find(|it| it.fault.needs().contains(&system::capability::OBSERVE))?;
+    Some(format!(
+        "step `{}` must know the roles of the nodes, but the driver of system `{system}` does not have the feature \
+         `reports_status`; name a node instead, or implement `status`",
+        step.id
+    ))
 }
 
 /// Returns why the plan's backend cannot run it on any machine, such as a setting that the backend would ignore.

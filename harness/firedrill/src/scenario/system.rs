@@ -118,7 +118,8 @@ impl SystemEntry {
     }
 
     /// Returns whether a driver sends the load.
-    pub(crate) fn has_driver(&self) -> bool {
+    #[must_use]
+    pub fn has_driver(&self) -> bool {
         self.command().is_some_and(|command| command.driver.is_some())
     }
 

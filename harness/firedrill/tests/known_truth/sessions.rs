@@ -81,6 +81,8 @@ enum Bug {
     ForgetsHistory,
     /// Every send is refused while a paused session has messages waiting.
     RefusesForSlowConsumer,
+    /// The same, but only for the first 1.5 s.
+    RefusesBrieflyForSlowConsumer,
     /// Every delivery waits while a paused session has messages waiting.
     WaitsForSlowConsumer,
     /// Some sends fail after the message has reached only some subscribers.
@@ -102,6 +104,10 @@ enum Bug {
     LosesShard(usize),
     /// This node returns from a crash without its copy of the stored messages.
     ReturnsEmpty(usize),
+    /// The same, and a read that names no node asks this one.
+    ReturnsEmptyAndIsAsked(usize),
+    /// After a crash, this node cannot be read.
+    RefusesReads(usize),
     /// No message is ever stored.
     StoresNothing,
     /// Once a crashed node has returned, the messages for one member of each consumer group vanish.
@@ -173,6 +179,8 @@ struct State {
     /// Chooses among the three members of a consumer group.
     rng: Option<ChaCha8Rng>,
     last_sent_ms: f64,
+    /// When a send first met a slow consumer.
+    slow_since_ms: Option<f64>,
     /// Deliveries of the load that were dropped.
     dropped: u64,
     /// The user and time of each login, in milliseconds.
@@ -234,6 +242,20 @@ impl Broker {
 
     fn shard_of(&self, inbox: &str) -> Option<usize> {
         number(inbox).checked_rem(self.settings.features.shards)
+    }
+
+    /// Returns an inbox's stored messages. A copy that `has_forgotten` lacks those from before the crash.
+    fn stored(&self, inbox: &str, has_forgotten: bool) -> Vec<ReadItem> {
+        let state = lock(&self.state);
+        let item = |(body, position): (&Vec<u8>, u64)| ReadItem {
+            position,
+            author: payload::author(body).unwrap(),
+            item: payload::decode(body),
+            hash: payload::hash(body),
+        };
+        let items = state.history.get(inbox).into_iter().flatten().zip(1..).map(item);
+        let forgotten = state.stored_at_crash.get(inbox).filter(|_| has_forgotten);
+        items.skip(forgotten.copied().unwrap_or(0)).collect()
     }
 
     fn flush(&self, mailbox: &mut Mailbox) {
@@ -348,7 +370,10 @@ impl SessionClient for Broker {
             .mailboxes
             .iter()
             .any(|((user, _), it)| *user == sender && it.logins > 1);
+        let now_ms = self.clock.now().as_millis_f64();
+        let is_newly_slow = has_slow_consumer && now_ms < *state.slow_since_ms.get_or_insert(now_ms) + 1500.0;
         if (has_slow_consumer && self.has(Bug::RefusesForSlowConsumer))
+            || (is_newly_slow && self.has(Bug::RefusesBrieflyForSlowConsumer))
             || (has_logged_in_again && self.has(Bug::MuteAfterLogin(number(&sender))))
         {
             return Err(CallFailure::refused("blocked"));
@@ -456,15 +481,7 @@ impl SessionClient for Broker {
     }
 
     async fn read(&self, inbox: &str) -> Result<Vec<ReadItem>, CallFailure> {
-        let state = lock(&self.state);
-        let stored = state.history.get(inbox);
-        let item = |(body, position): (&Vec<u8>, u64)| ReadItem {
-            position,
-            author: payload::author(body).unwrap(),
-            item: payload::decode(body),
-            hash: payload::hash(body),
-        };
-        Ok(stored.into_iter().flatten().zip(1..).map(item).collect())
+        Ok(self.stored(inbox, matches!(self.settings.bug, Bug::ReturnsEmptyAndIsAsked(_))))
     }
 
     fn allows_loss(&self) -> bool {
@@ -501,10 +518,11 @@ impl OpClient for Client {
     }
 
     async fn read_through(&self, node: usize, inbox: &str) -> AttemptResult<Vec<ReadItem>> {
-        let items = self.0.read(inbox).await.unwrap().into_iter();
-        let forgotten = lock(&self.0.state).stored_at_crash.get(inbox).copied();
-        let forgotten = forgotten.filter(|_| self.0.has(Bug::ReturnsEmpty(node)));
-        AttemptResult::ok(items.skip(forgotten.unwrap_or(0)).collect(), None)
+        if self.0.has(Bug::RefusesReads(node)) {
+            return AttemptResult::failed(CallFailure::refused("no copy"));
+        }
+        let has_forgotten = self.0.has(Bug::ReturnsEmpty(node)) || self.0.has(Bug::ReturnsEmptyAndIsAsked(node));
+        AttemptResult::ok(self.0.stored(inbox, has_forgotten), None)
     }
 
     async fn fence(&self, _: Duration) -> AttemptResult<()> {

@@ -1,6 +1,6 @@
 //! Connects an external system to its driver.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use firedrill_backend::{Backend, START_TIMEOUT};
 use firedrill_workload::{
@@ -13,7 +13,7 @@ use super::{
     layout::{ALL_CLIENTS, CLIENT},
 };
 use crate::{
-    DriverNetwork, SystemError,
+    CommandSpec, DriverNetwork, SystemError,
     driver::{Access, ClientSettings, Driver, DriverNode},
 };
 
@@ -21,6 +21,39 @@ use crate::{
 const LOG: &str = "driver.log";
 /// Its /etc/hosts on the nodes' network, in the same directory.
 const HOSTS: &str = "driver.hosts";
+/// Nothing can listen on port 0.
+const NOWHERE: &str = "127.0.0.1:0";
+
+fn access(spec: &CommandSpec) -> Access {
+    Access {
+        tls: spec.tls.clone(),
+        credentials: spec.driver.as_ref().and_then(|it| it.credentials.clone()),
+        shards: spec.driver.as_ref().and_then(|it| it.shards),
+    }
+}
+
+/// Starts the driver of `spec` without any node, so that it can be asked for its features. Its output goes to the file
+/// `log`. Returns `None` if the system has no driver.
+///
+/// # Errors
+/// Fails as [`Driver::start`] does.
+pub async fn start_driver_alone(spec: &CommandSpec, log: &Path) -> Result<Option<Driver>, SystemError> {
+    let Some(driver) = &spec.driver else { return Ok(None) };
+    let node = |name: &String| {
+        let ports = spec.ports.iter().cloned().chain([CLIENT.to_owned()]);
+        let ports = BTreeMap::from_iter(ports.map(|port| (port, NOWHERE.to_owned())));
+        DriverNode {
+            name: name.clone(),
+            address: NOWHERE.to_owned(),
+            direct: ports.clone(),
+            advertised: ports,
+        }
+    };
+    let nodes = spec.nodes.keys().map(node).collect();
+    Ok(Some(
+        Driver::start(&driver.command, nodes, log, &access(spec), None).await?,
+    ))
+}
 
 impl Command {
     /// Starts the driver, if the system has one. The system must be laid out.
@@ -60,11 +93,7 @@ impl Command {
             }
             nodes.push(node);
         }
-        let access = Access {
-            tls: self.spec.tls.clone(),
-            credentials: spec.credentials.clone(),
-            shards: spec.shards,
-        };
+        let access = access(&self.spec);
         let mut driver = Driver::start(&spec.command, nodes, &dir.join(LOG), &access, namespace).await?;
         if let Some(count) = self.spec.generators {
             for remote in backend

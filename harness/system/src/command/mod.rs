@@ -53,6 +53,7 @@ use crate::{
     driver::Driver,
 };
 
+pub use driver::start_driver_alone;
 pub use network::{ambiguous_port, loopback_isolation, needs_namespaces, why_not_isolated};
 pub use program::{missing, missing_driver, missing_for_clock_faults};
 

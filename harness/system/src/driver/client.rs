@@ -256,15 +256,9 @@ impl OpClient for Client {
         self.perform(request, route).await.map(|it| it.position)
     }
 
-    fn enable_registers(&self, modes: &[ReadMode]) -> Result<(), String> {
-        let Driver { features, state, .. } = &*self.driver;
-        if !features.registers {
-            state.fail("does not have the feature `registers`; use another load");
-        } else if modes.contains(&ReadMode::Local) && !features.local_reads {
-            state.fail("does not have the feature `local_reads`; remove `reads: local`");
-        }
+    /// [`Driver::missing_feature`] has checked the loads.
+    fn enable_registers(&self, _: &[ReadMode]) -> Result<(), String> {
         self.has_registers.store(true, Ordering::Relaxed);
-        // `set_up` reports a failure, as the driver's.
         Ok(())
     }
 

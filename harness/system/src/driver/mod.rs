@@ -37,7 +37,7 @@ use firedrill_proto::firedrill::v1::{
     ConfigureRequest, DriverFeatures, GetReplicaStatusRequest, PerformRequest, driver_client::DriverClient,
     perform_request::Kind, replica_status::Role,
 };
-use firedrill_workload::{STALL_MIN, dispatcher::Executor};
+use firedrill_workload::{LoadSpec, PutSettings, ReadMode, RegisterSettings, STALL_MIN, dispatcher::Executor};
 use futures_util::future::join_all;
 use hyper_util::rt::TokioIo;
 use tokio::{
@@ -76,6 +76,24 @@ pub(crate) fn groups(shards: Option<u32>) -> Vec<String> {
         || vec!["cluster".to_owned()],
         |count| (0..count).map(group_of).collect(),
     )
+}
+
+/// Returns a feature that `load` needs and that is not among the `features`, and the remedy.
+fn missing_feature(features: &DriverFeatures, load: &LoadSpec) -> Option<(&'static str, &'static str)> {
+    let reads_locally = load
+        .settings::<RegisterSettings>()
+        .is_ok_and(|it| it.reads == ReadMode::Local);
+    let reads_during_load = load.settings::<PutSettings>().is_ok_and(|it| it.read_every.is_some());
+    Some(match load.class {
+        Class::Send if !features.sessions => ("sessions", "use a `put` load instead of `send`, or see docs/drivers.md"),
+        Class::Send if load.consumer_groups && !features.consumer_groups => {
+            ("consumer_groups", "remove `consumer_groups`")
+        }
+        Class::Register if !features.registers => ("registers", "use another load than `register`"),
+        Class::Register if reads_locally && !features.local_reads => ("local_reads", "remove `reads: local`"),
+        Class::Put if reads_during_load && !features.reads => ("reads", "remove `read_every`"),
+        _ => return None,
+    })
 }
 
 fn unused_features(features: &DriverFeatures, classes: &[Class]) -> Option<String> {
@@ -332,6 +350,16 @@ impl Driver {
     #[must_use]
     pub const fn reports_status(&self) -> bool {
         self.features.reports_status
+    }
+
+    /// Returns the first feature that one of the `loads` needs and the driver lacks, with the remedy.
+    #[must_use]
+    pub fn missing_feature(&self, loads: &[LoadSpec]) -> Option<String> {
+        let (feature, remedy) = loads.iter().find_map(|load| missing_feature(&self.features, load))?;
+        let name = &self.state.name;
+        Some(format!(
+            "the driver {name} does not have the feature `{feature}`; {remedy}"
+        ))
     }
 
     /// Returns a warning if the driver implements something that a load of these `classes` does not use. Its author may

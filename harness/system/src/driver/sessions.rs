@@ -110,9 +110,6 @@ fn to_proto(session: &Session) -> proto::Session {
 #[async_trait]
 impl SessionClient for Sessions {
     async fn set_up(&self, sessions: &[Session]) -> Result<(), String> {
-        if !self.driver.features.consumer_groups && sessions.iter().any(|it| it.group.is_some()) {
-            return Err(self.driver.state.lacks("consumer_groups"));
-        }
         let request = SetUpRequest {
             sessions: sessions.iter().map(to_proto).collect(),
             ..SetUpRequest::default()

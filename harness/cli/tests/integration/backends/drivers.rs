@@ -79,6 +79,36 @@ pub(super) fn unusable_driver_or_guarantee_is_not_blamed_on_the_system() {
     }
 }
 
+pub(super) fn validate_and_run_refuse_what_the_driver_lacks() {
+    let kill = json!([{ "at": "0s", "kill": "leader", "heal_after": "300ms" }]);
+    let with_load = |load| {
+        let mut scenario = scenario("queue", json!([])).system(json!({ "guarantee": ["exactly_once"] }));
+        (scenario.0["load"], scenario.0["steady_state"]) = (json!([load]), json!({ "for": "1s" }));
+        scenario
+    };
+    let bench = Bench::new();
+    let validate = |scenario: &Scenario| {
+        bench.write("x.yaml", scenario.to_string());
+        assert_output(&bench.output(&["validate", "x.yaml"]), 0, &["add --start-driver"]);
+        bench.output(&["validate", "--start-driver", "x.yaml"])
+    };
+    assert_output(&validate(&scenario("queue", kill.clone())), 0, &["ok "]);
+    for (scenario, feature) in [
+        (scenario("no-status", kill), "`reports_status`"),
+        (
+            with_load(json!({ "send": { "users": 4 }, "rate": "9/s" })),
+            "`sessions`",
+        ),
+        (
+            with_load(json!({ "put": { "keys": 1, "read_every": "1s" }, "rate": "9/s" })),
+            "`reads`",
+        ),
+    ] {
+        assert_output(&validate(&scenario), 4, &["refused", feature]);
+        scenario.expect(5, &[feature]);
+    }
+}
+
 pub(super) fn leader_kills_wait_for_replicas_and_measure_failover_without_terms() {
     let steps = json!([{ "at": "0s", "every": "1500ms", "times": 2, "kill": "leader", "heal_after": "300ms" }]);
     let run = scenario("queue", steps).expect(0, &[]);

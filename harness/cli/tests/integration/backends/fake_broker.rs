@@ -243,7 +243,7 @@ impl Driver for Broker {
             shards: self.has("sharded"),
             consumes: true,
             reads: !self.has("queue"),
-            reports_status: true,
+            reports_status: !self.has("no-status"),
             ..DriverFeatures::default()
         }))
     }

@@ -214,7 +214,8 @@ pub(crate) fn tests() -> Vec<Test> {
         driver_that_bypasses_a_cut_is_inconclusive,
         live_driver_test_finds_a_changed_body,
         password_reaches_the_driver_but_not_the_run_directory,
-        unusable_driver_or_guarantee_is_not_blamed_on_the_system);
+        unusable_driver_or_guarantee_is_not_blamed_on_the_system,
+        validate_and_run_refuse_what_the_driver_lacks);
     add!([Namespaces], drivers: driver_on_the_nodes_network_uses_host_names_and_gets_the_faults);
     for (traits, ..) in drivers::CONFORMANCE {
         add!([], drivers(traits): driver_test_names_each_defect);

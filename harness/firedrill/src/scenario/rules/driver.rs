@@ -1,6 +1,6 @@
 //! Validates the `driver` key of a system, and the keys that depend on it.
 
-use firedrill_core::base::expr::{Expr, Op};
+use firedrill_core::base::expr::Expr;
 
 use super::loads::classes;
 use crate::scenario::{CommandEntry, Findings, GuaranteeEntry, Scenario, SystemEntry};
@@ -58,10 +58,7 @@ pub(super) fn guarantee_applies(
     let classes = classes(scenario, name, system);
     // Only `put.lost` covers the final read.
     let class = if classes.contains("put") { "put" } else { "deliver" };
-    let is_budget = |it: &Expr| {
-        let is_limit = it.metric.name == "lost" && matches!(it.op, Op::Less | Op::LessOrEqual);
-        is_limit && (it.class == class || classes.is_empty()) && it.system().is_none_or(|wanted| wanted == name)
-    };
+    let is_budget = |it: &Expr| it.limits_loss_of(name) && (it.class == class || classes.is_empty());
     let is_limited = !GuaranteeEntry::resolve(Some(entries)).allows_loss || scenario.expect.slo.iter().any(is_budget);
     findings.check(is_limited, &format!("{path}.guarantee"), || {
         format!(

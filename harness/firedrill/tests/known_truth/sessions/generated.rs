@@ -6,14 +6,15 @@ use super::*;
 
 const SEEDS_PER_KIND: u64 = 4;
 /// Each kind of run is one fault, and one bug that it brings out or none.
-const KINDS: u64 = 31;
+const KINDS: u64 = 36;
 const TIMEOUT_MS: f64 = 500.0;
 
 /// What must follow from a run's bug.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Truth {
     Passes,
-    IsInconclusive,
+    /// The run is inconclusive for a reason that has this text.
+    IsInconclusive(&'static str),
     /// This check is violated.
     Violates(&'static str),
 }
@@ -25,6 +26,8 @@ struct Script {
     devices: usize,
     topics: usize,
     has_groups: bool,
+    /// The operator and value of a budget on `send.lost`. A lower limit does not limit anything.
+    storage_budget: &'static str,
     /// A step after the first one has been healed.
     later_step: Option<&'static str>,
     /// Whether a second broker runs beside the first, and refuses every send while the first has a node down.
@@ -40,7 +43,7 @@ struct Script {
 
 impl Script {
     fn generate(seed: u64) -> Self {
-        use Truth::{Passes, Violates};
+        use Truth::{IsInconclusive, Passes, Violates};
         let rng = &mut ChaCha8Rng::seed_from_u64(seed);
         let (node, lasts_ms) = (rng.random_range(0..NODES), rng.random_range(2500..4000));
         let crash = format!("crash: {node}, heal_after: {lasts_ms}ms");
@@ -49,9 +52,9 @@ impl Script {
             seed,
             users: rng.random_range(16..40),
             devices: rng.random_range(1..3),
-            // With three topics, all subscribers of a topic would be on one node.
-            topics: [0, 2, 4][rng.random_range(0..3)],
+            topics: [0, 2, 3, 4][rng.random_range(0..4)],
             has_groups: false,
+            storage_budget: ">= 0",
             later_step: None,
             has_dependent: false,
             lasts_ms,
@@ -151,8 +154,7 @@ impl Script {
                 (Bug::None, Passes)
             }
             22 => {
-                // With three shards, all inboxes of a shard would be on one node.
-                (script.features.shards, script.topics) = (2, 0);
+                (script.features.shards, script.topics) = (NODES, 0);
                 (Bug::LosesShard(node), Violates("node-recovery"))
             }
             23 => {
@@ -178,7 +180,7 @@ impl Script {
                 (
                     Bug::StoresNothing,
                     if script.allows_loss {
-                        Truth::IsInconclusive
+                        IsInconclusive("are not stored")
                     } else {
                         Violates("lost-acked")
                     },
@@ -192,15 +194,45 @@ impl Script {
                     _ => (Bug::IsLossyWithIdleMembers, Passes),
                 }
             }
+            29 => {
+                script.has_dependent = true;
+                (Bug::None, Passes)
+            }
             30 => {
                 // The users of the third node take seconds to log in elsewhere, and send nothing meanwhile.
                 (script.users, script.devices, script.topics) = (rng.random_range(500..700), 1, 0);
                 (script.features.shards, script.step) = (1, format!("crash: 2, heal_after: {lasts_ms}ms"));
                 (Bug::None, Passes)
             }
-            29 => {
-                script.has_dependent = true;
-                (Bug::None, Passes)
+            31 => {
+                // The refusals are less than the tolerated share of the whole fault.
+                "pause_clients: { share: 0.3 }, heal_after: 45s".clone_into(&mut script.step);
+                script.topics = 0;
+                (Bug::RefusesBrieflyForSlowConsumer, Violates("blast-radius"))
+            }
+            32 => {
+                // The broker uses three of the six members.
+                (script.users, script.devices, script.topics, script.has_groups) = (4, 6, 2, true);
+                script.allows_loss = true;
+                (Bug::DropsOneMemberAfterCrash, IsInconclusive("may be deaf"))
+            }
+            33 => {
+                (script.allows_loss, script.features.read, script.storage_budget) = (true, Read::Replicas, "< 10000");
+                (Bug::ReturnsEmptyAndIsAsked(node), Violates("node-recovery"))
+            }
+            34 => {
+                // The second step begins 700 ms after the heal, which is less than `stable_for`.
+                (script.users, script.devices) = (rng.random_range(16..24), 1);
+                script.step = format!("crash: {node}, heal_after: 7300ms");
+                script.later_step = Some("pause_clients: { share: 0.3 }, heal_after: 3s");
+                (
+                    Bug::RefusesForSlowConsumer,
+                    IsInconclusive("an earlier fault may have caused that"),
+                )
+            }
+            35 => {
+                script.features.read = Read::Replicas;
+                (Bug::RefusesReads(node), IsInconclusive("could not be read through"))
             }
             kind => {
                 (script.topics, script.allows_loss) = (script.topics.max(2), false);
@@ -260,10 +292,12 @@ impl Script {
             "version: 2\nname: sessions\ndescription: Sessions.\nseed: {}\nsystems: {systems}\nload: {}\n\
              steady_state: {{ for: {steady}s, timeout: 30s, require: ['send.success >= 99%', 'deliver.success >= {success}%'] }}\n\
              steps: [{{ at: 1s, system: main, {} }}, {later}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
-             expect: {{ bystander_loss_percent: {bystander_loss}, slo: ['send[system:main].disconnects < 10000', 'deliver[system:main].lost < 10000'] }}\n",
+             expect: {{ bystander_loss_percent: {bystander_loss}, slo: ['send[system:main].disconnects < 10000', 'deliver[system:main].lost < 10000', \
+             'send[system:main].lost {}'] }}\n",
             self.seed,
             json!(loads),
-            self.step
+            self.step,
+            self.storage_budget
         );
         let outcome = run_scenario(yaml, dir.path()).await;
         (outcome, lock(&BROKERS).remove(&name).unwrap())
@@ -278,17 +312,21 @@ async fn check(seed: u64) -> bool {
     let what = format!("{script:?}: {:?}", outcome.reasons);
     match script.truth {
         Truth::Passes => assert_eq!(exit(&outcome), Exit::Pass, "{what}"),
-        Truth::IsInconclusive => assert_eq!(exit(&outcome), Exit::Inconclusive, "{what}"),
+        Truth::IsInconclusive(why) => {
+            assert_eq!(exit(&outcome), Exit::Inconclusive, "{what}");
+            assert!(outcome.reasons.iter().any(|it| it.contains(why)), "{what}");
+        }
         Truth::Violates(check) => {
             let finding = results.findings.iter().find(|it| it.name == check).unwrap();
             assert_eq!(finding.verdict, Verdict::Fail, "{what}");
-            let has_broken_path = matches!(check, "liveness" | "node-recovery");
-            assert!(
-                !(has_broken_path && outcome.summary.contains("after the last heal: at baseline")),
-                "{what}"
-            );
         }
     }
+    let is_unproven = matches!(script.truth, Truth::Violates("liveness" | "node-recovery"))
+        || matches!(script.bug, Bug::RefusesReads(_) | Bug::DropsOneMemberAfterCrash);
+    assert!(
+        !(is_unproven && outcome.summary.contains("after the last heal: at baseline")),
+        "{what}"
+    );
 
     let probes = if script.features.shards > 0 { PROBES } else { 0 };
     let others = probes + if script.bug == Bug::WaitsForCrashedNode { 3 } else { 0 };
@@ -335,6 +373,8 @@ async fn check(seed: u64) -> bool {
     let has_crash = script.step.starts_with("crash") || script.later_step == Some(CRASH);
     let is_unjudged = outcome.summary.contains("without a `status` from the driver");
     assert_eq!(is_unjudged, has_crash && script.features.shards == 0, "{what}");
+    let is_exempt = outcome.summary.contains("`subscription_leaders`");
+    assert_eq!(is_exempt, script.features.has_subscription_leaders, "{what}");
     let mut problems = Vec::new();
     crate::check_relations(&results.rows, TIMEOUT_MS, &mut problems);
     assert!(problems.is_empty(), "{problems:?} in {what}");

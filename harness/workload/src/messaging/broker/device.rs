@@ -221,7 +221,7 @@ impl BrokerDevice {
             nodes.retain(has_accepted);
         }
         if self.last_node.is_none() || nodes.len() == 1 {
-            return self.slot.checked_rem(nodes.len()).map(|index| nodes[index]);
+            return self.shared.population.first_node(self.slot, &nodes);
         }
         nodes.retain(|node| Some(*node) != self.last_node);
         nodes.choose(&mut self.rng).copied()

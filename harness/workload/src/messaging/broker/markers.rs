@@ -129,12 +129,10 @@ impl Path {
     /// Sends a marker, and fails unless all recipients get it within the load's timeout. If it arrives later, it still
     /// counts for the next test.
     async fn test(&mut self, shared: &Shared) -> Result<(), String> {
-        let mut sent = Ok(());
-        for _ in (0..self.copies).filter(|_| self.resends || !self.is_acknowledged) {
-            if sent.is_ok() {
-                sent = self.send(shared).await;
-            }
-        }
+        let sent = match self.is_acknowledged && !self.resends {
+            true => Ok(()),
+            false => self.send_copies(shared).await,
+        };
         if sent.is_ok() {
             self.is_acknowledged = true;
             let mut unreached = self.unreached.subscribe();
@@ -151,6 +149,13 @@ impl Path {
     pub(super) async fn send_ahead(&mut self, shared: &Shared) -> Result<(), String> {
         self.send(shared).await?;
         self.is_acknowledged = true;
+        Ok(())
+    }
+
+    async fn send_copies(&self, shared: &Shared) -> Result<(), String> {
+        for _ in 0..self.copies {
+            self.send(shared).await?;
+        }
         Ok(())
     }
 

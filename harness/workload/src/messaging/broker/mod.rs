@@ -70,7 +70,8 @@ struct Shared {
     traffic: Arc<Traffic>,
     /// When the last message arrived, in nanoseconds.
     last_delivery: AtomicU64,
-    /// The longest that a recipient had been offline when a message of the load to it was acknowledged.
+    /// The longest that a recipient had been offline when a message of the load to it was acknowledged. `None` if
+    /// there was no such message, or if the system may lose messages.
     longest_offline: Mutex<Option<Duration>>,
     markers: Markers,
 }

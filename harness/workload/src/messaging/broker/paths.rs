@@ -41,8 +41,8 @@ const REDELIVERY_PATIENCE: Duration = Duration::from_secs(40);
 const LOSSY_MARKERS_PER_MEMBER: usize = 48;
 /// Further members of a topic send a marker too, as long as that takes at most this many deliveries in total.
 const DELIVERIES_MAX: usize = 2000;
-/// The check of offline delivery considers this many senders of each inbox.
-const OFFLINE_SENDERS_MAX: usize = 32;
+/// The check of offline delivery considers this many senders of each inbox on each node.
+const OFFLINE_SENDERS_MAX: usize = 8;
 /// Its sessions are offline for as long as those of the load were, up to this time. A system may keep a session for a
 /// moment after its connection has closed, and use its store for offline users only afterwards.
 const OFFLINE_MAX: Duration = Duration::from_secs(3);
@@ -96,24 +96,29 @@ pub(super) async fn check_group_members(shared: &Arc<Shared>) {
             lost.entry(recipient).or_default().push(path);
         }
     }
+    let mut undecided = unfinished.iter().filter(|path| !path.is_acknowledged).count();
     let mut broken = Vec::new();
     for (recipient, lost) in lost {
-        let deaf = group(recipient).filter(|slot| is_connected(slot) && received(*slot) == before[slot]);
-        // If the loss is too small for all idle members, the system has chosen the others and loses at random.
-        let is_explained = 3 * lost.len() >= 2 * LOSSY_MARKERS_PER_MEMBER * deaf.clone().count();
-        broken.extend(deaf.filter(|_| is_explained).map(|slot| BrokenPath {
+        let silent = group(recipient).filter(|slot| is_connected(slot) && received(*slot) == before[slot]);
+        // The number of deaf members that would explain the loss.
+        let deaf = 3 * lost.len() / (2 * LOSSY_MARKERS_PER_MEMBER);
+        if deaf < silent.clone().count() {
+            // Some of the silent members are only idle. The others may be deaf, unless the loss is random.
+            undecided += if deaf > 0 { lost.len() } else { 0 };
+            continue;
+        }
+        broken.extend(silent.map(|slot| BrokenPath {
             device: population.members[slot].session.device,
             to: shared.node_name(shared.node_of(slot)).map(str::to_owned),
             error: format!("this member got no marker, and its consumer group lost {}", lost.len()),
             ..describe_recipient(shared, lost[0], slot)
         }));
     }
-    let unsent = unfinished.iter().filter(|path| !path.is_acknowledged).count();
     record(
         shared,
         PathKind::ToGroupMember,
         count - unfinished.len(),
-        unsent,
+        undecided,
         broken,
     );
 }
@@ -121,8 +126,7 @@ pub(super) async fn check_group_members(shared: &Arc<Shared>) {
 /// Sends markers to sessions while they are offline, if the load did so and the system must not lose messages. A later fault
 /// may have broken what kept those messages.
 pub(super) async fn check_offline_delivery(shared: &Arc<Shared>) {
-    let longest = *lock(&shared.longest_offline);
-    let Some(longest) = longest.filter(|_| !shared.sessions.allows_loss()) else {
+    let Some(longest) = *lock(&shared.longest_offline) else {
         return;
     };
     let (mut sent, mut unsent, mut covered) = (Vec::new(), 0, BTreeSet::new());
@@ -204,13 +208,14 @@ fn offline_paths(shared: &Shared, covered: &mut BTreeSet<Traffic>) -> (Vec<Path>
     let (mut paths, mut offline, mut online) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for (_, inbox) in shared.population.used_inboxes() {
         let traffic = (inbox.is_topic, shared.client.shard_of(&inbox.address));
-        let senders = inbox
-            .senders
-            .iter()
-            .copied()
-            .filter(is_connected)
-            .take(OFFLINE_SENDERS_MAX);
-        for sender in senders {
+        let mut by_node = BTreeMap::<Option<usize>, BTreeSet<usize>>::new();
+        for slot in inbox.senders.iter().copied().filter(is_connected) {
+            by_node.entry(shared.node_of(slot)).or_default().insert(slot);
+        }
+        for sender in by_node
+            .into_values()
+            .flat_map(|it| it.into_iter().take(OFFLINE_SENDERS_MAX))
+        {
             for &recipient in &inbox.subscribers {
                 let mut members = shared.population.members[recipient].group.clone();
                 let is_free = |slot: usize| slot != sender && !online.contains(&slot) && is_connected(&slot);

@@ -159,6 +159,16 @@ impl Population {
         (ring[index] + round / partners % devices, self.members[recipient].inbox)
     }
 
+    /// Returns the one of `nodes` at which a session first logs in.
+    ///
+    /// Shards and topics are assigned in turn too. So each round through the nodes begins one node later, or else all
+    /// inboxes of a shard could be on one node. The probes' users take one node each.
+    pub(super) fn first_node(&self, slot: usize, nodes: &[usize]) -> Option<usize> {
+        let is_probe = self.probes.first().is_some_and(|(first, _)| slot >= *first);
+        let round = slot.checked_div(nodes.len())?;
+        Some(nodes[(slot + if is_probe { 0 } else { round }) % nodes.len()])
+    }
+
     /// Returns the numbers of each load's users.
     pub(super) fn users_by_load(&self) -> impl Iterator<Item = Range<u64>> {
         self.circles.iter().scan(1, |next, circle| {

@@ -1,0 +1,140 @@
+//! Compares what bystanders lost during an episode with what they lost before the first fault.
+//!
+//! The tolerance applies to the whole episode and to each [`WINDOW`]. With 5 %, losing everything for 2 s is too much even
+//! if the fault lasts a minute.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use firedrill_core::base::Nanos;
+
+use super::work::Work;
+
+const WINDOW: Duration = Duration::from_secs(10);
+/// A window is lengthened until it has this many operations.
+const WINDOW_OPERATIONS_MIN: u64 = 100;
+/// Fewer operations in an episode do not exercise the check. They may lose as many as this number of operations may.
+const OPERATIONS_MIN: u64 = 20;
+/// Random loss exceeds its mean by this many standard deviations in about one of 30,000 windows.
+const DEVIATIONS: u64 = 4;
+
+/// A lost operation, or the operation whose delivery was lost.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Loss {
+    /// When it was scheduled.
+    pub(super) at: Nanos,
+    pub(super) operation: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counts {
+    all: u64,
+    lost: u64,
+    first: Option<Loss>,
+}
+
+impl Counts {
+    pub(super) fn add(&mut self, work: &Work<'_>) {
+        let (at, operation) = (work.intended, work.operation);
+        self.merge(Self {
+            all: 1,
+            lost: work.is_lost.into(),
+            first: work.is_lost.then_some(Loss { at, operation }),
+        });
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        self.all += other.all;
+        self.lost += other.lost;
+        self.first = self.first.into_iter().chain(other.first).min();
+    }
+}
+
+/// A period in which more was lost than the scenario tolerates.
+pub(super) struct Excess {
+    /// Rounded outwards to whole seconds.
+    pub(super) period: Range<Nanos>,
+    pub(super) all: u64,
+    pub(super) lost: u64,
+    pub(super) first: Loss,
+    /// Whether the baseline's rate of loss, if that loss is random, could explain it.
+    pub(super) may_be_random: bool,
+}
+
+/// The bystanders' work of one episode.
+#[derive(Default)]
+pub(super) struct Losses {
+    total: Counts,
+    /// By the second of the run in which the work was scheduled.
+    by_second: BTreeMap<u64, Counts>,
+    /// The operations of the first moments of a later fault that targeted them. They count as not lost, as the settle phase
+    /// would have without that fault. Otherwise a few losses would be a large share of a short time between two faults.
+    pub(super) padding: u64,
+}
+
+impl Losses {
+    pub(super) fn add(&mut self, work: &Work<'_>) {
+        let second = work.intended.since(Nanos(0)).as_secs();
+        self.by_second.entry(second).or_default().add(work);
+        self.total.add(work);
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) {
+        for (second, counts) in &other.by_second {
+            self.by_second.entry(*second).or_default().merge(*counts);
+        }
+        self.total.merge(other.total);
+        self.padding += other.padding;
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.total.all == 0
+    }
+
+    pub(super) const fn is_sparse(&self) -> bool {
+        self.total.all < OPERATIONS_MIN
+    }
+
+    /// Returns the first window whose losses are too many and not random, or else the whole episode if it has too many.
+    pub(super) fn excess(&self, baseline: Counts, tolerance_percent: u64) -> Option<Excess> {
+        let seconds = Vec::from_iter(self.by_second.iter().map(|(second, counts)| (*second, *counts)));
+        let with_loss = (0..seconds.len()).filter(|index| seconds[*index].1.lost > 0);
+        let windows = with_loss.filter_map(|index| window_from(&seconds, index));
+        let mut excesses = windows.filter_map(|window| excess_in(window, 0, baseline, tolerance_percent));
+        let whole = || excess_in(&seconds, self.padding, baseline, tolerance_percent);
+        excesses.find(|it| !it.may_be_random).or_else(whole)
+    }
+}
+
+/// Returns the shortest window that begins at `index`, or that includes it and ends with the episode. Returns `None` if the
+/// episode is shorter than a window.
+fn window_from(seconds: &[(u64, Counts)], index: usize) -> Option<&[(u64, Counts)]> {
+    let (mut first, mut last, mut all) = (index, index, seconds[index].1.all);
+    while seconds[last].0 - seconds[first].0 + 1 < WINDOW.as_secs() || all < WINDOW_OPERATIONS_MIN {
+        if last + 1 < seconds.len() {
+            last += 1;
+            all += seconds[last].1.all;
+        } else {
+            first = first.checked_sub(1)?;
+            all += seconds[first].1.all;
+        }
+    }
+    Some(&seconds[first..=last])
+}
+
+fn excess_in(seconds: &[(u64, Counts)], padding: u64, baseline: Counts, tolerance_percent: u64) -> Option<Excess> {
+    let mut sum = Counts::default();
+    seconds.iter().for_each(|(_, counts)| sum.merge(*counts));
+    let Counts { all, lost, first } = sum;
+    let expected = (all * baseline.lost).checked_div(baseline.all).unwrap_or(0);
+    // The baseline's rate is itself an estimate.
+    let variance = expected + (expected * all).checked_div(baseline.all).unwrap_or(0);
+    let tolerated = (all + padding).max(OPERATIONS_MIN) * tolerance_percent / 100;
+    let start_of = |second: u64| Nanos::from_millis(1000 * second);
+    Some(Excess {
+        period: start_of(seconds.first()?.0)..start_of(seconds.last()?.0 + 1),
+        all,
+        lost,
+        first: first.filter(|_| lost > expected + tolerated)?,
+        may_be_random: lost <= expected + (DEVIATIONS * DEVIATIONS * variance).isqrt(),
+    })
+}
