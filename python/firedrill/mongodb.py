@@ -68,6 +68,9 @@ class MongoDriver(Driver):
             # Otherwise the first election waits for the election timeout.
             await first.command("replSetStepUp")
         with pymongo.timeout(5):
+            # The first write would create its collection, and hold up the load's other writes meanwhile.
+            for collection in (self.items, self.registers):
+                await self.client[NAME].command("create", collection.name)
             await self.write_marker(len(self.members))
 
     async def write_marker(self, w, session=None):

@@ -18,7 +18,7 @@ use crate::{
 const EXAMPLES: &str = "\
 Examples:
   firedrill validate scenarios/chat/fault/leader-kill.yaml
-  firedrill validate --any-machine scenarios/   validate every .yaml file below scenarios/, even without its servers
+  firedrill validate --any-machine my/          validate every .yaml file below my/, even without its servers
   firedrill validate --start-driver my.yaml     also check that the driver has the features that my.yaml needs
   firedrill validate --format github my/*.yaml  annotate errors in a pull request
 
@@ -137,10 +137,15 @@ fn validate_file(path: &std::path::Path, args: &Args) -> Ended<Finding> {
         unsupported = Some(why);
     }
     let runnable = loaded.as_ref().ok().filter(|_| unsupported.is_none());
-    let plan = runnable.and_then(|own| plan::plan(own, None, backends[0].name).ok());
-    let mut missing = plan.as_ref().and_then(plan::missing);
-    if let Some(plan) = plan.as_ref().filter(|_| args.start_driver && missing.is_none()) {
-        missing = ask_drivers(plan)?;
+    let mut missing = None;
+    let profiles = runnable.and_then(|own| own.all_profiles().ok()).unwrap_or_default();
+    for profile in profiles.iter().filter(|it| refusal(it, backends[0].name).is_none()) {
+        if let (None, Ok(plan)) = (&missing, plan::plan(profile, None, backends[0].name)) {
+            missing = match plan::missing(&plan) {
+                None if args.start_driver => ask_drivers(&plan)?,
+                other => other,
+            };
+        }
     }
     if missing.is_some() && !args.any_machine {
         exit = Exit::Capability;

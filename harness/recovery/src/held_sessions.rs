@@ -46,12 +46,10 @@ impl HeldSessions {
         held
     }
 
-    /// Returns whether an acknowledged message waited for its held recipient, and was not yet slower than `limit` when the
-    /// recipient stopped receiving.
+    /// Returns whether a message was for a held recipient, and was not yet slower than `limit` when the recipient stopped
+    /// receiving. That includes a failed send, or else the recipient would seem to have had only failures.
     pub(crate) fn delayed(&self, delivery: &Sample<'_>, limit: Duration) -> bool {
         let mut intervals = self.0.get(&delivery.session).into_iter().flatten();
-        delivery.waiting_since.get().is_some()
-            && intervals
-                .any(|it| (it.start.minus(limit)..it.end).contains(&delivery.intended) && delivery.done >= it.start)
+        intervals.any(|it| (it.start.minus(limit)..it.end).contains(&delivery.intended) && delivery.done >= it.start)
     }
 }

@@ -118,13 +118,39 @@ impl ReplicaReader {
 
     /// Records how each node's copy differs from the final `read`. `address` is the client's name for the log. `is_load`
     /// tells the load's items from the harness's own, which `read` does not have.
+    ///
+    /// If a copy has more than `read`, the final read may have asked a node that was only lagging. Its items are then
+    /// replaced by those of `read_again`.
     pub(crate) async fn compare(
+        &self,
+        read: &mut ReadBack,
+        read_again: impl Future<Output = Result<Vec<ReadItem>, String>>,
+        address: &str,
+        timeout: Duration,
+        is_load: impl Fn(&ReadItem) -> bool,
+    ) {
+        let mut copies = self.read_copies(read, address, timeout, &is_load).await;
+        if copies.iter().any(|it| !it.extra.is_empty())
+            && let Ok(items) = read_again.await
+        {
+            (read.items, read.ended) = (items.into_iter().filter(&is_load).collect(), self.engine.clock.now());
+            // A node that could not be read is not asked again.
+            copies.retain(|it| it.error.is_some());
+            copies.extend(self.read_copies(read, address, timeout, &is_load).await);
+        }
+        for copy in copies {
+            self.engine.recorder.record(Event::custom(copy));
+        }
+    }
+
+    /// Reads the log through each node, until no node lacks an item or the time to catch up is over.
+    async fn read_copies(
         &self,
         read: &ReadBack,
         address: &str,
         timeout: Duration,
         is_load: impl Fn(&ReadItem) -> bool,
-    ) {
+    ) -> Vec<ReplicaRead> {
         let clock = self.engine.clock;
         let is_readable = |index: &usize| read.complete && !lock(&self.unreadable).contains(index);
         let mut waiting = Vec::from_iter(self.nodes.iter().filter(|(index, _)| is_readable(index)));
@@ -140,7 +166,7 @@ impl ReplicaReader {
                     node: name.clone(),
                     missing: Vec::new(),
                     extra: Vec::new(),
-                    is_reordered: false,
+                    reordered: Vec::new(),
                     error: found.as_ref().err().cloned(),
                 };
                 match found {
@@ -161,9 +187,7 @@ impl ReplicaReader {
                 clock.sleep(RETRY_INTERVAL).await;
             }
         }
-        for result in results.into_values() {
-            self.engine.recorder.record(Event::custom(result));
-        }
+        results.into_values().collect()
     }
 }
 
@@ -188,7 +212,7 @@ fn find_differences(expected: &[ReadItem], copy: impl Iterator<Item = ReadItem>,
     for (index, it) in expected.iter().enumerate() {
         known.entry((it.item, it.hash)).or_insert((index, 0, 0)).1 += 1;
     }
-    let mut latest = 0;
+    let mut indexes = Vec::new();
     for it in copy {
         let Some((index, in_expected, in_copy)) = known.get_mut(&(it.item, it.hash)) else {
             result.extra.push(it.item);
@@ -196,11 +220,13 @@ fn find_differences(expected: &[ReadItem], copy: impl Iterator<Item = ReadItem>,
         };
         *in_copy += 1;
         if *in_copy == 1 {
-            result.is_reordered |= *index < latest;
-            latest = *index;
+            indexes.push(*index);
         } else if in_copy > in_expected {
             result.extra.push(it.item);
         }
+    }
+    if !indexes.is_sorted() {
+        result.reordered = indexes.into_iter().filter_map(|index| expected[index].item).collect();
     }
     let missing = known.into_iter().filter(|(_, (.., in_copy))| *in_copy == 0);
     result.missing = missing.filter_map(|((item, _), _)| item).collect();

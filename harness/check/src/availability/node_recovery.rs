@@ -172,6 +172,7 @@ fn check_copies(history: &History, system: &SystemView, tally: &mut CheckAccumul
                 CopyDefect::Foreign(Some(id)) => format!("has {}, which was not written to this log", message(id)),
                 CopyDefect::Foreign(None) => "has an entry that no client wrote".to_owned(),
                 CopyDefect::Duplicate(id) => format!("has {} more often than the final read", message(id)),
+                CopyDefect::Aborted(id) => format!("has {}, although every attempt to write it failed", message(id)),
                 CopyDefect::Reordered => "is in another order than the final read".to_owned(),
             };
             format!("after the load, a read of {log} through {node} {defect}")

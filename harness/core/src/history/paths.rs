@@ -1,8 +1,10 @@
 //! What the checks after the load showed: the markers of a `send` load, and the reads through each node.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use super::{CustomEvent, Item, SystemView};
+use super::{CommitStatus, CustomEvent, Item, SystemView};
 use crate::{
     base::Nanos,
     plan::{Guarantee, Order},
@@ -73,8 +75,8 @@ pub struct ReplicaRead {
     pub missing: Vec<u64>,
     /// The items that it returned more often than the final read did. `None` stands for a body without an item's id.
     pub extra: Vec<Option<u64>>,
-    /// Whether the items of both reads are in another order here.
-    pub is_reordered: bool,
+    /// The items of both reads in this node's order. Empty if that is the order of the final read.
+    pub reordered: Vec<u64>,
     /// Why the node could not be read, if it could not. The lists are then empty.
     pub error: Option<String>,
 }
@@ -93,12 +95,14 @@ pub enum CopyDefect<'a> {
     Foreign(Option<u64>),
     /// It has this item more often than the final read, although the guarantee allows no duplicates.
     Duplicate(u64),
-    /// Its order differs, although the guarantee includes a total order.
+    /// It has this item, although every attempt to write it failed.
+    Aborted(u64),
+    /// Its order differs although the guarantee includes a total order, or it breaks the guaranteed order of a sender.
     Reordered,
 }
 
 impl SystemView {
-    /// Returns the most serious defect of a node's copy. An unacknowledged write may be in any copy, or in none.
+    /// Returns the most serious defect of a node's copy. A write with an unknown outcome may be in any copy, or in none.
     #[must_use]
     pub fn defect_of(&self, read: &ReplicaRead) -> Option<CopyDefect<'_>> {
         let guarantee = self.guarantee.unwrap_or(Guarantee::STRICTEST);
@@ -116,9 +120,32 @@ impl SystemView {
             return Some(CopyDefect::Foreign(*id));
         }
         let mut extra = read.extra.iter().flatten().copied();
+        let has_failed = |id: &u64| {
+            self.item(*id)
+                .is_some_and(|it| it.commit_status == CommitStatus::Failed)
+        };
+        if let Some(id) = extra.clone().find(has_failed).filter(|_| self.late_write.is_none()) {
+            return Some(CopyDefect::Aborted(id));
+        }
         let duplicate = extra.find(|id| self.is_stored(*id) && !guarantee.allows_duplicates);
-        let reordered = (read.is_reordered && guarantee.order == Order::Total).then_some(CopyDefect::Reordered);
-        duplicate.map(CopyDefect::Duplicate).or(reordered)
+        let is_reordered = match guarantee.order {
+            Order::Any => false,
+            Order::PerSender => self.breaks_sender_order(&read.reordered),
+            Order::Total => !read.reordered.is_empty(),
+        };
+        duplicate
+            .map(CopyDefect::Duplicate)
+            .or(is_reordered.then_some(CopyDefect::Reordered))
+    }
+
+    /// Returns whether an item follows one that its session sent only after the item had been acknowledged.
+    fn breaks_sender_order(&self, items: &[u64]) -> bool {
+        let mut last_sent = BTreeMap::new();
+        items.iter().filter_map(|id| self.item(*id)).any(|item| {
+            let sent = last_sent.entry(item.session).or_insert(item.sent);
+            *sent = item.sent.max(*sent);
+            item.acked.is_some_and(|acked| acked < *sent)
+        })
     }
 
     /// Returns the check of this kind of paths, if the run had one.

@@ -83,6 +83,12 @@ enum Bug {
     RefusesForSlowConsumer,
     /// The same, but only for the first 1.5 s.
     RefusesBrieflyForSlowConsumer,
+    /// The same from 6 s until 11 s after the first such send.
+    RefusesLaterForSlowConsumer,
+    /// A tenth of the sends is refused.
+    RefusesSome,
+    /// Both [`Bug::RefusesSome`] and [`Bug::RefusesBrieflyForSlowConsumer`].
+    RefusesSomeAndForSlowConsumer,
     /// Every delivery waits while a paused session has messages waiting.
     WaitsForSlowConsumer,
     /// Some sends fail after the message has reached only some subscribers.
@@ -106,6 +112,12 @@ enum Bug {
     ReturnsEmpty(usize),
     /// The same, and a read that names no node asks this one.
     ReturnsEmptyAndIsAsked(usize),
+    /// This node returns its copy backwards.
+    ReturnsReversed(usize),
+    /// A tenth of the sends is refused, but this node has them in its copy.
+    StoresRefused(usize),
+    /// The first read of each inbox that names no node lacks the messages from before the crash.
+    LagsAtFirstRead,
     /// After a crash, this node cannot be read.
     RefusesReads(usize),
     /// No message is ever stored.
@@ -195,6 +207,14 @@ struct State {
     stored_at_crash: BTreeMap<String, usize>,
     /// Counts the sends for [`Bug::DropsSome`].
     sent_after_crash: u64,
+    /// The load's sends since [`State::refuses_next`] last refused one.
+    since_refusal: u64,
+    /// The latest senders and inboxes of the sends that it refused.
+    lately_refused: Vec<[String; 2]>,
+    /// Those sends, by inbox.
+    refused_messages: BTreeMap<String, Vec<Vec<u8>>>,
+    /// The inboxes that have been read without naming a node.
+    read: BTreeSet<String>,
     /// The inboxes that the load has written to.
     used: BTreeSet<String>,
     /// The logins that a passive node refused, by user.
@@ -202,6 +222,19 @@ struct State {
 }
 
 impl State {
+    /// Returns true for about every tenth send. It spares the senders and inboxes of the last few refusals, because a user who
+    /// is refused again and again has an outage.
+    fn refuses_next(&mut self, names: [&String; 2]) -> bool {
+        self.since_refusal += 1;
+        let mut latest = self.lately_refused.iter().rev().take(7);
+        if self.since_refusal < 10 || latest.any(|it| it[0] == *names[0] || it[1] == *names[1]) {
+            return false;
+        }
+        self.since_refusal = 0;
+        self.lately_refused.push(names.map(String::clone));
+        true
+    }
+
     fn has_slow_consumer(&self) -> bool {
         self.mailboxes.values().any(|it| it.is_paused && !it.queue.is_empty())
     }
@@ -245,7 +278,7 @@ impl Broker {
     }
 
     /// Returns an inbox's stored messages. A copy that `has_forgotten` lacks those from before the crash.
-    fn stored(&self, inbox: &str, has_forgotten: bool) -> Vec<ReadItem> {
+    fn stored(&self, inbox: &str, has_forgotten: bool, with_refused: bool) -> Vec<ReadItem> {
         let state = lock(&self.state);
         let item = |(body, position): (&Vec<u8>, u64)| ReadItem {
             position,
@@ -253,7 +286,11 @@ impl Broker {
             item: payload::decode(body),
             hash: payload::hash(body),
         };
-        let items = state.history.get(inbox).into_iter().flatten().zip(1..).map(item);
+        let lists = [
+            state.history.get(inbox),
+            state.refused_messages.get(inbox).filter(|_| with_refused),
+        ];
+        let items = lists.into_iter().flatten().flatten().zip(1..).map(item);
         let forgotten = state.stored_at_crash.get(inbox).filter(|_| has_forgotten);
         items.skip(forgotten.copied().unwrap_or(0)).collect()
     }
@@ -335,6 +372,8 @@ impl SessionClient for Broker {
             .or_default();
         assert_eq!(mailbox.link.replace((connection, node)), None);
         mailbox.inbox.clone_from(&session.inbox);
+        // A pause ends with its connection.
+        mailbox.is_paused = false;
         mailbox.logins += 1;
         mailbox.is_member = session.group.is_some();
         mailbox.queue.append(&mut mailbox.held);
@@ -371,9 +410,21 @@ impl SessionClient for Broker {
             .iter()
             .any(|((user, _), it)| *user == sender && it.logins > 1);
         let now_ms = self.clock.now().as_millis_f64();
-        let is_newly_slow = has_slow_consumer && now_ms < *state.slow_since_ms.get_or_insert(now_ms) + 1500.0;
+        let slow_for_ms = has_slow_consumer.then(|| now_ms - *state.slow_since_ms.get_or_insert(now_ms));
+        let is_slow = |ms: std::ops::Range<f64>| slow_for_ms.is_some_and(|it| ms.contains(&it));
+        let has_both = self.has(Bug::RefusesSomeAndForSlowConsumer);
+        let refuses_some = has_both || matches!(self.settings.bug, Bug::RefusesSome | Bug::StoresRefused(_));
+        if is_load && refuses_some && state.refuses_next([&sender, &put.log]) {
+            state
+                .refused_messages
+                .entry(put.log.clone())
+                .or_default()
+                .push(put.body.to_vec());
+            return Err(CallFailure::refused("busy"));
+        }
         if (has_slow_consumer && self.has(Bug::RefusesForSlowConsumer))
-            || (is_newly_slow && self.has(Bug::RefusesBrieflyForSlowConsumer))
+            || (is_slow(0.0..1500.0) && (has_both || self.has(Bug::RefusesBrieflyForSlowConsumer)))
+            || (is_slow(6000.0..11_000.0) && self.has(Bug::RefusesLaterForSlowConsumer))
             || (has_logged_in_again && self.has(Bug::MuteAfterLogin(number(&sender))))
         {
             return Err(CallFailure::refused("blocked"));
@@ -481,7 +532,12 @@ impl SessionClient for Broker {
     }
 
     async fn read(&self, inbox: &str) -> Result<Vec<ReadItem>, CallFailure> {
-        Ok(self.stored(inbox, matches!(self.settings.bug, Bug::ReturnsEmptyAndIsAsked(_))))
+        let lags = self.has(Bug::LagsAtFirstRead) && lock(&self.state).read.insert(inbox.to_owned());
+        Ok(self.stored(
+            inbox,
+            lags || matches!(self.settings.bug, Bug::ReturnsEmptyAndIsAsked(_)),
+            false,
+        ))
     }
 
     fn allows_loss(&self) -> bool {
@@ -522,7 +578,13 @@ impl OpClient for Client {
             return AttemptResult::failed(CallFailure::refused("no copy"));
         }
         let has_forgotten = self.0.has(Bug::ReturnsEmpty(node)) || self.0.has(Bug::ReturnsEmptyAndIsAsked(node));
-        AttemptResult::ok(self.0.stored(inbox, has_forgotten), None)
+        let mut items = self
+            .0
+            .stored(inbox, has_forgotten, self.0.has(Bug::StoresRefused(node)));
+        if self.0.has(Bug::ReturnsReversed(node)) {
+            items.reverse();
+        }
+        AttemptResult::ok(items, None)
     }
 
     async fn fence(&self, _: Duration) -> AttemptResult<()> {

@@ -1,12 +1,13 @@
 //! Connects an external system to its driver.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
 use firedrill_backend::{Backend, START_TIMEOUT};
 use firedrill_workload::{
     LoadSpec,
     client::{OpClient, SUBSCRIBE_TIMEOUT},
 };
+use tokio::net::TcpSocket;
 
 use super::{
     Command,
@@ -21,8 +22,6 @@ use crate::{
 const LOG: &str = "driver.log";
 /// Its /etc/hosts on the nodes' network, in the same directory.
 const HOSTS: &str = "driver.hosts";
-/// Nothing can listen on port 0.
-const NOWHERE: &str = "127.0.0.1:0";
 
 fn access(spec: &CommandSpec) -> Access {
     Access {
@@ -39,12 +38,18 @@ fn access(spec: &CommandSpec) -> Access {
 /// Fails as [`Driver::start`] does.
 pub async fn start_driver_alone(spec: &CommandSpec, log: &Path) -> Result<Option<Driver>, SystemError> {
     let Some(driver) = &spec.driver else { return Ok(None) };
+    // A socket that is bound but does not listen refuses every connection.
+    let socket = TcpSocket::new_v4().map_err(SystemError::other)?;
+    socket
+        .bind((Ipv4Addr::LOCALHOST, 0).into())
+        .map_err(SystemError::other)?;
+    let address = socket.local_addr().map_err(SystemError::other)?.to_string();
     let node = |name: &String| {
         let ports = spec.ports.iter().cloned().chain([CLIENT.to_owned()]);
-        let ports = BTreeMap::from_iter(ports.map(|port| (port, NOWHERE.to_owned())));
+        let ports = BTreeMap::from_iter(ports.map(|port| (port, address.clone())));
         DriverNode {
             name: name.clone(),
-            address: NOWHERE.to_owned(),
+            address: address.clone(),
             direct: ports.clone(),
             advertised: ports,
         }

@@ -382,12 +382,14 @@ async fn read_back(shared: Arc<Shared>) -> ReadBackSummary {
     registers::read_all(&shared).await;
     let replicas = ReplicaReader::new(&shared.engine, &shared.client);
     let timeout = shared.client.read_timeout(shared.puts.load(Ordering::Relaxed));
-    let read = |log| {
+    let read = |log: String| {
         let (shared, replicas) = (Arc::clone(&shared), Arc::clone(&replicas));
         async move {
-            let read = shared.read(log).await;
+            let mut read = shared.read(log.clone()).await;
             replicas
-                .compare(&read, &read.log, timeout, |it| !shared.is_canary(it))
+                .compare(&mut read, shared.read_items(&log), &log, timeout, |it| {
+                    !shared.is_canary(it)
+                })
                 .await;
             read
         }

@@ -13,7 +13,9 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, FaultOutcome, FaultScope, FaultWindow, History, Item, Observed, SessionsSetUp, SystemView},
+    history::{
+        Class, FaultOutcome, FaultScope, FaultWindow, History, Item, Observed, SessionChange, SessionsSetUp, SystemView,
+    },
 };
 
 use super::{NEVER, requested_at, work::Work};
@@ -134,16 +136,16 @@ fn knows_whose_deliveries_a_node_serves(system: &SystemView) -> bool {
     system.events::<SessionsSetUp>().any(|it| !it.has_subscription_leaders)
 }
 
-/// Returns the shards and clients affected by the faults that were requested during `period`.
-fn affected<'a>(
+/// Returns the shards and clients affected by the faults that are active at any time during `period`.
+pub(super) fn affected<'a>(
     history: &'a History,
     system: &'a SystemView,
     logins: &[Login<'_>],
     period: Range<Nanos>,
 ) -> Affected<'a> {
     let (mut affected, mut node_faults, mut client_faults) = (Affected::default(), Vec::new(), Vec::new());
-    let is_within = |at: Nanos| period.contains(&at);
-    let faults = history.faults_of(&system.name).filter(|it| is_within(requested_at(it)));
+    let is_active = |it: &&FaultWindow| requested_at(it) < period.end && it.ended().unwrap_or(NEVER) >= period.start;
+    let faults = history.faults_of(&system.name).filter(is_active);
     for fault in faults.filter(|fault| fault.outcome != FaultOutcome::Skipped) {
         let (at, mut shards) = (requested_at(fault), fault.shards.clone());
         match &fault.effects.scope {
@@ -172,15 +174,18 @@ fn affected<'a>(
     affected.deliveries = match (is_known, affected.has_client_fault) {
         (true, _) => NEVER,
         (false, true) => earliest(&mut node_faults.iter().copied()),
-        (false, false) => earliest(&mut history.faults.iter().filter(|it| is_within(requested_at(it)))),
+        (false, false) => earliest(&mut history.faults.iter().filter(is_active)),
     };
     for update in system
         .sessions
         .iter()
-        .filter(|it| is_within(it.at) && it.change.is_requested())
+        .filter(|it| period.contains(&it.at) && it.change.is_requested())
     {
         let requested = client_faults.iter().copied().filter(|at| *at <= update.at).max();
         affected.sessions.add([update.session], requested.unwrap_or(update.at));
+    }
+    if let Some(at) = client_faults.iter().copied().min().filter(|at| *at < period.start) {
+        affected.sessions.add(held_sessions(system, period.start), at);
     }
     add_sessions_on_targets(logins, &node_faults, &mut affected.sessions);
     for update in &system.sessions {
@@ -190,11 +195,24 @@ fn affected<'a>(
     affected
 }
 
+/// Returns the sessions that a client fault keeps paused or disconnected `at` that time.
+fn held_sessions(system: &SystemView, at: Nanos) -> BTreeSet<u64> {
+    let mut held = BTreeSet::new();
+    for update in system.sessions.iter().filter(|it| it.at < at) {
+        if matches!(update.change, SessionChange::Resumed | SessionChange::Connected { .. }) {
+            held.remove(&update.session);
+        } else if update.change.is_requested() {
+            held.insert(update.session);
+        }
+    }
+    held
+}
+
 /// An attempt to log in: the session, when it began, and the node.
-type Login<'a> = (u64, Nanos, &'a str);
+pub(super) type Login<'a> = (u64, Nanos, &'a str);
 
 /// Returns the attempts to log in at a known node, sorted by session and time.
-fn logins(system: &SystemView) -> Vec<Login<'_>> {
+pub(super) fn logins(system: &SystemView) -> Vec<Login<'_>> {
     let has_logins = system
         .attempt_counts()
         .any(|(it, _)| it.class == Class::LogIn && it.node.is_some());

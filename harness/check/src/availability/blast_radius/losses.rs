@@ -15,7 +15,33 @@ const WINDOW_OPERATIONS_MIN: u64 = 100;
 /// Fewer operations in an episode do not exercise the check. They may lose as many as this number of operations may.
 const OPERATIONS_MIN: u64 = 20;
 /// Random loss exceeds its mean by this many standard deviations in about one of 30,000 windows.
-const DEVIATIONS: u64 = 4;
+const DEVIATIONS: f64 = 4.0;
+/// Consecutive losses are not random if they are as unlikely as that.
+const CHANCE_MIN: f64 = 1.0 / 30_000.0;
+
+/// What the losses are compared with.
+#[derive(Clone, Copy)]
+pub(super) struct Standard {
+    pub(super) baseline: Counts,
+    pub(super) tolerance_percent: u64,
+    /// Whether the guarantee allows loss. A baseline without any may then be luck.
+    pub(super) may_lose: bool,
+}
+
+impl Standard {
+    /// Returns whether one constant rate of random loss could explain both the baseline and `counts`. It applies the
+    /// two-proportion z-test, and looks for a run of consecutive losses.
+    #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+    fn may_be_random(self, counts: Counts) -> bool {
+        let [all, lost, all_before, lost_before] =
+            [counts.all, counts.lost, self.baseline.all.max(1), self.baseline.lost].map(|it| it as f64);
+        let rate = (lost + lost_before) / (all + all_before);
+        let deviation = (rate * (1.0 - rate) * (1.0 / all + 1.0 / all_before)).sqrt();
+        (self.may_lose || self.baseline.lost > 0)
+            && lost / all - lost_before / all_before <= DEVIATIONS * deviation
+            && all * rate.powf(counts.longest_run as f64) >= CHANCE_MIN
+    }
+}
 
 /// A lost operation, or the operation whose delivery was lost.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +56,8 @@ pub(super) struct Counts {
     all: u64,
     lost: u64,
     first: Option<Loss>,
+    /// The most operations in a row that were lost, or all of whose deliveries were.
+    longest_run: u64,
 }
 
 impl Counts {
@@ -39,12 +67,14 @@ impl Counts {
             all: 1,
             lost: work.is_lost.into(),
             first: work.is_lost.then_some(Loss { at, operation }),
+            longest_run: 0,
         });
     }
 
     pub(super) fn merge(&mut self, other: Self) {
         self.all += other.all;
         self.lost += other.lost;
+        self.longest_run = self.longest_run.max(other.longest_run);
         self.first = self.first.into_iter().chain(other.first).min();
     }
 }
@@ -56,7 +86,7 @@ pub(super) struct Excess {
     pub(super) all: u64,
     pub(super) lost: u64,
     pub(super) first: Loss,
-    /// Whether the baseline's rate of loss, if that loss is random, could explain it.
+    /// See [`Standard::may_be_random`].
     pub(super) may_be_random: bool,
 }
 
@@ -66,6 +96,8 @@ pub(super) struct Losses {
     total: Counts,
     /// By the second of the run in which the work was scheduled.
     by_second: BTreeMap<u64, Counts>,
+    /// The number of operations that were lost since the last success, and the last of them.
+    run: (u64, Option<u64>),
     /// The operations of the first moments of a later fault that targeted them. They count as not lost, as the settle phase
     /// would have without that fault. Otherwise a few losses would be a large share of a short time between two faults.
     pub(super) padding: u64,
@@ -74,7 +106,16 @@ pub(super) struct Losses {
 impl Losses {
     pub(super) fn add(&mut self, work: &Work<'_>) {
         let second = work.intended.since(Nanos(0)).as_secs();
-        self.by_second.entry(second).or_default().add(work);
+        self.run = match work.is_lost {
+            true => (
+                self.run.0 + u64::from(self.run.1 != Some(work.operation)),
+                Some(work.operation),
+            ),
+            false => (0, None),
+        };
+        let counts = self.by_second.entry(second).or_default();
+        counts.add(work);
+        counts.longest_run = counts.longest_run.max(self.run.0);
         self.total.add(work);
     }
 
@@ -95,12 +136,12 @@ impl Losses {
     }
 
     /// Returns the first window whose losses are too many and not random, or else the whole episode if it has too many.
-    pub(super) fn excess(&self, baseline: Counts, tolerance_percent: u64) -> Option<Excess> {
+    pub(super) fn excess(&self, standard: Standard) -> Option<Excess> {
         let seconds = Vec::from_iter(self.by_second.iter().map(|(second, counts)| (*second, *counts)));
         let with_loss = (0..seconds.len()).filter(|index| seconds[*index].1.lost > 0);
         let windows = with_loss.filter_map(|index| window_from(&seconds, index));
-        let mut excesses = windows.filter_map(|window| excess_in(window, 0, baseline, tolerance_percent));
-        let whole = || excess_in(&seconds, self.padding, baseline, tolerance_percent);
+        let mut excesses = windows.filter_map(|window| excess_in(window, 0, standard));
+        let whole = || excess_in(&seconds, self.padding, standard);
         excesses.find(|it| !it.may_be_random).or_else(whole)
     }
 }
@@ -121,20 +162,42 @@ fn window_from(seconds: &[(u64, Counts)], index: usize) -> Option<&[(u64, Counts
     Some(&seconds[first..=last])
 }
 
-fn excess_in(seconds: &[(u64, Counts)], padding: u64, baseline: Counts, tolerance_percent: u64) -> Option<Excess> {
+fn excess_in(seconds: &[(u64, Counts)], padding: u64, standard: Standard) -> Option<Excess> {
     let mut sum = Counts::default();
     seconds.iter().for_each(|(_, counts)| sum.merge(*counts));
-    let Counts { all, lost, first } = sum;
+    let (Counts { all, lost, first, .. }, baseline) = (sum, standard.baseline);
     let expected = (all * baseline.lost).checked_div(baseline.all).unwrap_or(0);
-    // The baseline's rate is itself an estimate.
-    let variance = expected + (expected * all).checked_div(baseline.all).unwrap_or(0);
-    let tolerated = (all + padding).max(OPERATIONS_MIN) * tolerance_percent / 100;
+    let tolerated = (all + padding).max(OPERATIONS_MIN) * standard.tolerance_percent / 100;
     let start_of = |second: u64| Nanos::from_millis(1000 * second);
     Some(Excess {
         period: start_of(seconds.first()?.0)..start_of(seconds.last()?.0 + 1),
         all,
         lost,
         first: first.filter(|_| lost > expected + tolerated)?,
-        may_be_random: lost <= expected + (DEVIATIONS * DEVIATIONS * variance).isqrt(),
+        may_be_random: standard.may_be_random(sum),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_baseline_without_loss_may_be_luck_only_if_the_guarantee_allows_loss() {
+        let counts = |all, lost, longest_run| Counts {
+            all,
+            lost,
+            first: None,
+            longest_run,
+        };
+        let standard = |all, may_lose| Standard {
+            baseline: counts(all, 0, 0),
+            tolerance_percent: 5,
+            may_lose,
+        };
+        assert!(standard(70, true).may_be_random(counts(145, 8, 1)));
+        assert!(!standard(70, false).may_be_random(counts(145, 8, 1)));
+        assert!(!standard(7000, true).may_be_random(counts(145, 8, 1)));
+        assert!(!standard(70, true).may_be_random(counts(145, 8, 8)));
+    }
 }

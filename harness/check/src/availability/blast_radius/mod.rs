@@ -19,7 +19,7 @@ use firedrill_core::{
 use self::{
     affected::{Affected, holds_replicas},
     episodes::Episodes,
-    losses::{Counts, Excess, Losses},
+    losses::{Counts, Excess, Losses, Standard},
     work::Traffic,
 };
 use crate::{CheckAccumulator, Checker, Policy, describe};
@@ -68,7 +68,7 @@ impl Checker for BlastRadius {
             match excess.may_be_random {
                 false => tally.violated(excess.first.at, || text),
                 true => tally.inconclusive(|| {
-                    format!("{text}; random loss at the rate before the first fault could explain that, so lengthen `steady_state.for` or raise the tolerance")
+                    format!("{text}; a constant rate of random loss could explain that, so lengthen `steady_state.for` or raise the tolerance")
                 }),
             }
         }
@@ -77,7 +77,7 @@ impl Checker for BlastRadius {
             for (traffic, excess) in judge(history, system, &affected).1 {
                 tally.inconclusive(|| {
                     let text = describe_excess(history, traffic, &excess);
-                    format!("{text}; an earlier fault may have caused that, so leave `settle.stable_for` between a recovery and the next step")
+                    format!("{text}; an earlier fault may have caused that, so test the faults separately, or leave more time between them")
                 });
             }
         }
@@ -114,10 +114,15 @@ fn judge<'a>(
             losses.add(&work);
         }
     }
-    let tolerance = u64::from(history.plan().expect.bystander_loss_percent);
+    let tolerance_percent = u64::from(history.plan().expect.bystander_loss_percent);
     let (mut judged, mut excesses) = (0, Vec::new());
     let mut compare = |traffic: Option<Traffic<'a>>, losses: &Losses, baseline| {
-        let excess = losses.excess(baseline, tolerance);
+        let may_lose = traffic.is_none_or(|it| it.is_delivery) && system.guarantee.is_some_and(|it| it.allows_loss);
+        let excess = losses.excess(Standard {
+            baseline,
+            tolerance_percent,
+            may_lose,
+        });
         judged += u64::from(excess.is_some() || (traffic.is_some() && !losses.is_sparse()));
         excesses.extend(excess.map(|it| (traffic, it)));
     };
@@ -172,9 +177,11 @@ fn warn_of_unjudged_faults(history: &History, system: &SystemView, episodes: &Ep
     let hits_one_of_several = |fault: &FaultWindow| fault.effects.scope == FaultScope::Nodes && has_several_nodes;
     let has_status = |fault: &FaultWindow| fault.targets.iter().all(|it| holds_replicas(system, it));
     let follows_too_soon = |fault: &FaultWindow| {
-        let (at, start) = (requested_at(fault), episodes.possible_start_before(requested_at(fault)));
-        let is_earlier = |it: &&FaultWindow| requested_at(it) >= start && it.ended().is_some_and(|end| end < at);
-        fault.effects.scope != FaultScope::System && faults.iter().any(is_earlier)
+        let (requested, ended) = (requested_at(fault), fault.ended().unwrap_or(NEVER));
+        let start = episodes.possible_start_before(ended);
+        let is_earlier = |end: Nanos| end >= start && (end < requested || end.plus(2 * history.stable_for()) < ended);
+        let mut others = faults.iter().filter(|it| it.parent.is_none());
+        fault.effects.scope != FaultScope::System && others.any(|it| it.ended().is_some_and(is_earlier))
     };
     let mut warnings = Vec::new();
     let mut warn = |applies: &dyn Fn(&FaultWindow) -> bool, why: &str| {

@@ -93,6 +93,12 @@ pub(super) fn validate_and_run_refuse_what_the_driver_lacks() {
         bench.output(&["validate", "--start-driver", "x.yaml"])
     };
     assert_output(&validate(&scenario("queue", kill.clone())), 0, &["ok "]);
+    let profiles = json!({ "profiles": { "big": { "description": "X.", "set": { "steps": kill } } } });
+    assert_output(
+        &validate(&scenario("no-status", json!([])).with(profiles)),
+        4,
+        &["`reports_status`"],
+    );
     for (scenario, feature) in [
         (scenario("no-status", kill), "`reports_status`"),
         (

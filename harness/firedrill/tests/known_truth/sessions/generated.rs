@@ -6,7 +6,7 @@ use super::*;
 
 const SEEDS_PER_KIND: u64 = 4;
 /// Each kind of run is one fault, and one bug that it brings out or none.
-const KINDS: u64 = 36;
+const KINDS: u64 = 43;
 const TIMEOUT_MS: f64 = 500.0;
 
 /// What must follow from a run's bug.
@@ -28,8 +28,10 @@ struct Script {
     has_groups: bool,
     /// The operator and value of a budget on `send.lost`. A lower limit does not limit anything.
     storage_budget: &'static str,
-    /// A step after the first one has been healed.
+    order: &'static str,
+    /// A second step, and when it begins.
     later_step: Option<&'static str>,
+    later_at_s: u32,
     /// Whether a second broker runs beside the first, and refuses every send while the first has a node down.
     has_dependent: bool,
     /// How long the first step lasts.
@@ -55,7 +57,9 @@ impl Script {
             topics: [0, 2, 3, 4][rng.random_range(0..4)],
             has_groups: false,
             storage_budget: ">= 0",
+            order: "total",
             later_step: None,
+            later_at_s: 9,
             has_dependent: false,
             lasts_ms,
             allows_loss: rng.random(),
@@ -234,6 +238,49 @@ impl Script {
                 script.features.read = Read::Replicas;
                 (Bug::RefusesReads(node), IsInconclusive("could not be read through"))
             }
+            36 => {
+                // The crash excuses every client, but not for the rest of the pause.
+                (script.users, script.devices, script.topics) = (rng.random_range(16..24), 1, 0);
+                "pause_clients: { share: 0.3 }, heal_after: 15s".clone_into(&mut script.step);
+                (script.later_step, script.later_at_s) = (Some(CRASH), 2);
+                match rng.random_ratio(2, 3) {
+                    true => (
+                        Bug::RefusesLaterForSlowConsumer,
+                        IsInconclusive("an earlier fault may have caused that"),
+                    ),
+                    false => (Bug::None, Passes),
+                }
+            }
+            kind @ (37 | 38) => {
+                "pause_clients: { share: 0.3 }, heal_after: 45s".clone_into(&mut script.step);
+                script.topics = 0;
+                match kind {
+                    37 => (Bug::RefusesSomeAndForSlowConsumer, Violates("blast-radius")),
+                    _ => (Bug::RefusesSome, Passes),
+                }
+            }
+            39 => {
+                // There is never a second without a loss between the steps.
+                script.topics = 0;
+                script.later_step = Some("pause_clients: { share: 0.3 }, heal_after: 3s");
+                (
+                    Bug::RefusesSomeAndForSlowConsumer,
+                    IsInconclusive("an earlier fault may have caused that"),
+                )
+            }
+            40 => {
+                (script.users, script.devices, script.order) = (8, 1, "per_sender");
+                script.features.read = Read::Replicas;
+                (Bug::ReturnsReversed(node), Violates("node-recovery"))
+            }
+            41 => {
+                (script.features.read, script.topics) = (Read::Replicas, 0);
+                (Bug::StoresRefused(node), Violates("node-recovery"))
+            }
+            42 => {
+                script.features.read = Read::Replicas;
+                (Bug::LagsAtFirstRead, Passes)
+            }
             kind => {
                 (script.topics, script.allows_loss) = (script.topics.max(2), false);
                 script.features.claims_atomic_fan_out = kind == 12;
@@ -258,7 +305,7 @@ impl Script {
         }
         let system = json!({
             "kind": "known_sessions", "nodes": NODES + self.features.passive_nodes, "name": name, "bug": self.bug,
-            "from_start": true, "allows_loss": self.allows_loss, "order": if self.has_groups { "any" } else { "total" }, "features": self.features,
+            "from_start": true, "allows_loss": self.allows_loss, "order": if self.has_groups { "any" } else { self.order }, "features": self.features,
         });
         let mut load = json!({ "system": "main", "send": send, "rate": "20/s", "timeout": format!("{TIMEOUT_MS}ms") });
         if self.features.shards > 0 {
@@ -280,17 +327,20 @@ impl Script {
         }
         let later = self
             .later_step
-            .map(|step| format!("{{ at: 9s, system: main, {step} }}"))
+            .map(|step| format!("{{ at: {}s, system: main, {step} }}", self.later_at_s))
             .unwrap_or_default();
         // A rate of random loss takes longer to estimate.
-        let (success, steady) = if self.bug == Bug::IsLossyWithIdleMembers {
-            (70, 20)
-        } else {
-            (99, 2)
+        let (success, steady) = match self.bug {
+            Bug::IsLossyWithIdleMembers => (50, 20),
+            Bug::RefusesSome | Bug::RefusesSomeAndForSlowConsumer | Bug::StoresRefused(_) => {
+                loads[0]["retry"] = json!({ "attempts": 1, "base": "20ms", "cap": "1s" });
+                (70, 5)
+            }
+            _ => (99, 2),
         };
         let yaml = format!(
             "version: 2\nname: sessions\ndescription: Sessions.\nseed: {}\nsystems: {systems}\nload: {}\n\
-             steady_state: {{ for: {steady}s, timeout: 30s, require: ['send.success >= 99%', 'deliver.success >= {success}%'] }}\n\
+             steady_state: {{ for: {steady}s, timeout: 30s, require: ['send.success >= {success}%', 'deliver.success >= {success}%'] }}\n\
              steps: [{{ at: 1s, system: main, {} }}, {later}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
              expect: {{ bystander_loss_percent: {bystander_loss}, slo: ['send[system:main].disconnects < 10000', 'deliver[system:main].lost < 10000', \
              'send[system:main].lost {}'] }}\n",
@@ -390,7 +440,7 @@ async fn check(seed: u64) -> bool {
         "{tries:?} logins at passive nodes, {what}"
     );
 
-    if script.bug == Bug::None && !script.step.starts_with("crash") {
+    if matches!(script.bug, Bug::None | Bug::RefusesSome) && !has_crash {
         let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
         // After a disconnect, messages wait for the logins, which the broker takes one at a time.
         let logins = state.logins.iter().filter(|it| it.0 <= script.users).count() - script.users * script.devices;

@@ -107,7 +107,7 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
                 results.stored += count - expected.len();
                 results.missing.extend(expected);
             }
-            let read = ReadBack {
+            let mut result = ReadBack {
                 began,
                 ended: shared.engine.clock.now(),
                 system: shared.engine.system.clone(),
@@ -119,9 +119,11 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
             };
             let address = &shared.population.inboxes[inbox].address;
             replicas
-                .compare(&read, address, READ_TIMEOUT, |it| !is_marker(it))
+                .compare(&mut result, read(&shared, inbox), address, READ_TIMEOUT, |it| {
+                    !is_marker(it)
+                })
                 .await;
-            read
+            result
         }
     };
     let reads = Vec::from_iter(shared.population.used_inboxes().map(|(index, _)| read_inbox(index)));
