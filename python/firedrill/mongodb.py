@@ -16,7 +16,7 @@ from pymongo.read_concern import ReadConcern
 from .driver import Driver, Status
 
 NAME = "firedrill"
-NOT_YET_INITIALIZED = 94
+NAMESPACE_EXISTS, NOT_YET_INITIALIZED = 48, 94
 PRIMARY, SECONDARY = 1, 2
 # Seconds for which a node's status is reused.
 STATUS_TTL = 0.1
@@ -70,7 +70,7 @@ class MongoDriver(Driver):
         with pymongo.timeout(5):
             # The first write would create its collection, and hold up the load's other writes meanwhile.
             for collection in (self.items, self.registers):
-                await self.client[NAME].command("create", collection.name)
+                await self.client[NAME].command("create", collection.name, allowable_errors=[NAMESPACE_EXISTS])
             await self.write_marker(len(self.members))
 
     async def write_marker(self, w, session=None):

@@ -39,7 +39,7 @@ impl Standard {
         let deviation = (rate * (1.0 - rate) * (1.0 / all + 1.0 / all_before)).sqrt();
         (self.may_lose || self.baseline.lost > 0)
             && lost / all - lost_before / all_before <= DEVIATIONS * deviation
-            && all * rate.powf(counts.longest_run as f64) >= CHANCE_MIN
+            && all * rate.powf(counts.longest.operations as f64) >= CHANCE_MIN
     }
 }
 
@@ -51,13 +51,20 @@ pub(super) struct Loss {
     pub(super) operation: u64,
 }
 
+/// Losses without a success between them.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Streak {
+    lost: u64,
+    /// The number of operations among them. The deliveries of one message tend to share its fate.
+    operations: u64,
+}
+
 #[derive(Clone, Copy, Default)]
 pub(super) struct Counts {
     all: u64,
     lost: u64,
     first: Option<Loss>,
-    /// The most operations in a row that were lost, or all of whose deliveries were.
-    longest_run: u64,
+    longest: Streak,
 }
 
 impl Counts {
@@ -67,14 +74,14 @@ impl Counts {
             all: 1,
             lost: work.is_lost.into(),
             first: work.is_lost.then_some(Loss { at, operation }),
-            longest_run: 0,
+            longest: Streak::default(),
         });
     }
 
     pub(super) fn merge(&mut self, other: Self) {
         self.all += other.all;
         self.lost += other.lost;
-        self.longest_run = self.longest_run.max(other.longest_run);
+        self.longest = self.longest.max(other.longest);
         self.first = self.first.into_iter().chain(other.first).min();
     }
 }
@@ -96,8 +103,9 @@ pub(super) struct Losses {
     total: Counts,
     /// By the second of the run in which the work was scheduled.
     by_second: BTreeMap<u64, Counts>,
-    /// The number of operations that were lost since the last success, and the last of them.
-    run: (u64, Option<u64>),
+    /// The losses since the last success.
+    streak: Streak,
+    last_lost: Option<u64>,
     /// The operations of the first moments of a later fault that targeted them. They count as not lost, as the settle phase
     /// would have without that fault. Otherwise a few losses would be a large share of a short time between two faults.
     pub(super) padding: u64,
@@ -106,16 +114,15 @@ pub(super) struct Losses {
 impl Losses {
     pub(super) fn add(&mut self, work: &Work<'_>) {
         let second = work.intended.since(Nanos(0)).as_secs();
-        self.run = match work.is_lost {
-            true => (
-                self.run.0 + u64::from(self.run.1 != Some(work.operation)),
-                Some(work.operation),
-            ),
-            false => (0, None),
-        };
+        if work.is_lost {
+            self.streak.lost += 1;
+            self.streak.operations += u64::from(self.last_lost.replace(work.operation) != Some(work.operation));
+        } else {
+            self.streak = Streak::default();
+        }
         let counts = self.by_second.entry(second).or_default();
         counts.add(work);
-        counts.longest_run = counts.longest_run.max(self.run.0);
+        counts.longest = counts.longest.max(self.streak);
         self.total.add(work);
     }
 
@@ -166,14 +173,17 @@ fn excess_in(seconds: &[(u64, Counts)], padding: u64, standard: Standard) -> Opt
     let mut sum = Counts::default();
     seconds.iter().for_each(|(_, counts)| sum.merge(*counts));
     let (Counts { all, lost, first, .. }, baseline) = (sum, standard.baseline);
-    let expected = (all * baseline.lost).checked_div(baseline.all).unwrap_or(0);
+    let expected = |count: u64| (count * baseline.lost).checked_div(baseline.all).unwrap_or(0);
+    // A baseline that happened to be too high would let the rest of the period make up for a streak.
+    let streak = sum.longest.lost.min(lost);
+    let increase = lost.saturating_sub(expected(all)).max(streak - expected(streak));
     let tolerated = (all + padding).max(OPERATIONS_MIN) * standard.tolerance_percent / 100;
     let start_of = |second: u64| Nanos::from_millis(1000 * second);
     Some(Excess {
         period: start_of(seconds.first()?.0)..start_of(seconds.last()?.0 + 1),
         all,
         lost,
-        first: first.filter(|_| lost > expected + tolerated)?,
+        first: first.filter(|_| increase > tolerated)?,
         may_be_random: standard.may_be_random(sum),
     })
 }
@@ -184,11 +194,14 @@ mod tests {
 
     #[test]
     fn short_baseline_without_loss_may_be_luck_only_if_the_guarantee_allows_loss() {
-        let counts = |all, lost, longest_run| Counts {
+        let counts = |all, lost, streak| Counts {
             all,
             lost,
             first: None,
-            longest_run,
+            longest: Streak {
+                lost: streak,
+                operations: streak,
+            },
         };
         let standard = |all, may_lose| Standard {
             baseline: counts(all, 0, 0),
@@ -199,5 +212,28 @@ mod tests {
         assert!(!standard(70, false).may_be_random(counts(145, 8, 1)));
         assert!(!standard(7000, true).may_be_random(counts(145, 8, 1)));
         assert!(!standard(70, true).may_be_random(counts(145, 8, 8)));
+    }
+
+    #[test]
+    fn high_baseline_does_not_make_up_for_a_streak() {
+        let counts = |all, lost, streak| Counts {
+            all,
+            lost,
+            first: Some(Loss {
+                at: Nanos(0),
+                operation: 1,
+            }),
+            longest: Streak {
+                lost: streak,
+                operations: streak,
+            },
+        };
+        let standard = Standard {
+            baseline: counts(80, 10, 1),
+            tolerance_percent: 5,
+            may_lose: false,
+        };
+        let is_random = |streak| excess_in(&[(0, counts(400, 68, streak))], 0, standard).map(|it| it.may_be_random);
+        assert_eq!((is_random(2), is_random(40)), (None, Some(false)));
     }
 }
