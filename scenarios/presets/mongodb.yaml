@@ -25,5 +25,7 @@ load:
 steady_state: { for: 3s, timeout: 60s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 settle: { stable_for: 3s, timeout: 60s }
 drain_timeout: 30s
+# The driver asks each member at most this often, so faster polls would only take its processor time.
+status_interval: 100ms
 # A primary steps down after 10 s without a majority. Clock faults do not work on mongod 8.3.7.
 fault_model: { longest: 18s, exclude: [clock_skew] }

@@ -83,7 +83,7 @@ pub(crate) fn collect<'a>(sampler: &Sampler<'a>, episodes: &[Episode], subsets: 
     };
     let mut collectors: Vec<_> = subsets.iter().zip(normal).map(start).collect();
     let held = match delivers {
-        true => HeldSessions::of(history, sampler.system),
+        true => HeldSessions::of(sampler.system),
         false => HeldSessions::default(),
     };
     scan(Nanos(0)..Nanos(u64::MAX), &mut |index, sample| {

@@ -212,7 +212,7 @@ pub fn sessions_series(system: &SystemView, member: &dyn Fn(u64) -> bool) -> Vec
             match event.change {
                 SessionChange::Connected { .. } => open.insert(event.session),
                 SessionChange::Lost { .. } | SessionChange::Fenced => open.remove(&event.session),
-                SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => false,
+                _ => false,
             };
             (event.at, open.len())
         })
@@ -246,7 +246,7 @@ impl<'a> OpenSessions<'a> {
             match event.change {
                 SessionChange::Connected { .. } => self.open.insert(event.session),
                 SessionChange::Lost { .. } | SessionChange::Fenced => self.open.remove(&event.session),
-                SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => false,
+                _ => false,
             };
         }
     }
@@ -286,9 +286,7 @@ pub(crate) fn sessions_back(
         match event.change {
             SessionChange::Connected { .. } => open.insert(event.session),
             SessionChange::Lost { .. } => open.remove(&event.session),
-            SessionChange::Fenced | SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => {
-                continue;
-            }
+            _ => continue,
         };
         if open.len() < wanted {
             recovered = None;

@@ -8,7 +8,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, RunClock, lock},
-    history::{Event, ReadBack, ReadItem, Recorder, ReplicaRead},
+    history::{Event, HarnessEvent, HarnessKind, ReadBack, ReadItem, Recorder, ReplicaRead},
 };
 use tokio::task::JoinSet;
 
@@ -27,6 +27,8 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) const READ_CONCURRENCY: usize = 8;
 /// After this many logs could not be read, the remaining logs are not tried.
 const INCOMPLETE_MAX: u64 = 64;
+/// How often a final read that lacked entries is repeated, for each node of the system.
+const REPETITIONS_PER_NODE: usize = 2;
 
 /// Repeats `call` for up to [`FINISH_TIMEOUT`]. The error is the reason of the last attempt, or `timed_out` if that
 /// attempt took longer than `timeout`.
@@ -119,21 +121,28 @@ impl ReplicaReader {
     /// Records how each node's copy differs from the final `read`. `address` is the client's name for the log. `is_load`
     /// tells the load's items from the harness's own, which `read` does not have.
     ///
-    /// If a copy has more than `read`, the final read may have asked a node that was only lagging. Its items are then
-    /// replaced by those of `read_again`.
-    pub(crate) async fn compare(
+    /// If a copy has more than `read`, the final read may have asked a node that was only lagging. See [`Self::caught_up`].
+    pub(crate) async fn compare<F: Future<Output = Result<Vec<ReadItem>, String>>>(
         &self,
         read: &mut ReadBack,
-        read_again: impl Future<Output = Result<Vec<ReadItem>, String>>,
+        read_again: impl Fn() -> F,
         address: &str,
         timeout: Duration,
         is_load: impl Fn(&ReadItem) -> bool,
     ) {
         let mut copies = self.read_copies(read, address, timeout, &is_load).await;
         if copies.iter().any(|it| !it.extra.is_empty())
-            && let Ok(items) = read_again.await
+            && let Some(items) = self.caught_up(&read.items, read_again, &is_load).await
         {
-            (read.items, read.ended) = (items.into_iter().filter(&is_load).collect(), self.engine.clock.now());
+            let (at, system) = (self.engine.clock.now(), &self.engine.system);
+            (read.items, read.ended) = (items, at);
+            self.engine.recorder.record(Event::Harness(HarnessEvent {
+                at,
+                kind: HarnessKind::Unconfirmed,
+                text: format!(
+                    "a final read of {system} lacked entries that every later read returned, so it counts as a stale read and not as a loss"
+                ),
+            }));
             // A node that could not be read is not asked again.
             copies.retain(|it| it.error.is_some());
             copies.extend(self.read_copies(read, address, timeout, &is_load).await);
@@ -141,6 +150,28 @@ impl ReplicaReader {
         for copy in copies {
             self.engine.recorder.record(Event::custom(copy));
         }
+    }
+
+    /// Repeats the final read, and returns the shortest result if every repetition has all of the `first` result and more.
+    ///
+    /// One repetition is not enough: a client that takes turns between servers would hide the one that has lost its copy.
+    async fn caught_up<F: Future<Output = Result<Vec<ReadItem>, String>>>(
+        &self,
+        first: &[ReadItem],
+        read_again: impl Fn() -> F,
+        is_load: impl Fn(&ReadItem) -> bool,
+    ) -> Option<Vec<ReadItem>> {
+        let mut shortest: Option<Vec<ReadItem>> = None;
+        for _ in 0..REPETITIONS_PER_NODE * self.nodes.len() {
+            let items = Vec::from_iter(read_again().await.ok()?.into_iter().filter(&is_load));
+            let mut rest = items.iter().map(|it| (it.item, it.hash));
+            let has_first = first.iter().all(|it| rest.any(|other| other == (it.item, it.hash)));
+            if !has_first || items.len() == first.len() {
+                return None;
+            }
+            shortest = shortest.filter(|it| it.len() <= items.len()).or(Some(items));
+        }
+        shortest
     }
 
     /// Reads the log through each node, until no node lacks an item or the time to catch up is over.

@@ -140,7 +140,7 @@ fn one_stream_at_a_time(system: &SystemView, tally: &mut CheckAccumulator) {
             SessionChange::Lost { .. } | SessionChange::Fenced => {
                 open.remove(&device);
             }
-            SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => {}
+            _ => {}
         }
     }
 }

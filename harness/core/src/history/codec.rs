@@ -302,6 +302,8 @@ variants!(SessionChange {
     3 => Paused {}
     4 => Resumed {}
     5 => Fenced {}
+    6 => Held {}
+    7 => Released {}
 });
 
 fn utf8(bytes: &[u8]) -> Result<&str> {

@@ -488,6 +488,10 @@ pub enum SessionChange {
     Paused,
     /// The client was resumed.
     Resumed,
+    /// The fault `disconnect` keeps the device from connecting. The device may already have lost its connection.
+    Held,
+    /// The device may connect again.
+    Released,
     /// The session was ended by the fence.
     Fenced,
 }
@@ -497,7 +501,7 @@ impl SessionChange {
     #[must_use]
     pub fn is_requested(&self) -> bool {
         match self {
-            Self::Paused => true,
+            Self::Paused | Self::Held => true,
             Self::Lost { reason } => [LOST_REASON_DISCONNECTED, LOST_REASON_RESTARTED].contains(&reason.as_str()),
             _ => false,
         }

@@ -304,6 +304,8 @@ fn rest() -> impl Strategy<Value = Event> {
         proptest::sample::select(vec![
             SessionChange::Paused,
             SessionChange::Resumed,
+            SessionChange::Held,
+            SessionChange::Released,
             SessionChange::Fenced
         ]),
     ];

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     time::Duration,
 };
 
@@ -192,6 +193,24 @@ impl SystemView {
     pub fn recipient_session(&self, update: &SessionUpdate) -> u64 {
         let device = self.devices_of(update.user).find(|it| it.device == update.device);
         device.map_or(update.session, |it| it.session)
+    }
+
+    /// Returns each period in which a client fault kept a session paused or disconnected, with the update that began it. A
+    /// period that never ended lasts until `u64::MAX`.
+    #[must_use]
+    pub fn held_sessions(&self) -> Vec<(&SessionUpdate, Range<Nanos>)> {
+        let (mut periods, mut open) = (Vec::new(), BTreeMap::new());
+        for update in &self.sessions {
+            match update.change {
+                SessionChange::Paused | SessionChange::Held => drop(open.insert(update.session, update)),
+                SessionChange::Resumed | SessionChange::Released => {
+                    periods.extend(open.remove(&update.session).map(|it| (it, it.at..update.at)));
+                }
+                _ => {}
+            }
+        }
+        periods.extend(open.into_values().map(|it| (it, it.at..Nanos(u64::MAX))));
+        periods
     }
 
     /// Returns the number of attempts and arrivals.

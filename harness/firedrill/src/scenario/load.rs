@@ -276,10 +276,10 @@ const fn message_size() -> Size {
 pub struct RetryEntry {
     /// Maximum attempts, including the first.
     pub attempts: u32,
-    /// Upper bound of the first backoff. Required unless `back_off` is `false`.
+    /// Upper bound of the first backoff. Required unless `back_off` is `false` or `attempts` is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<HumanDuration>,
-    /// Upper bound of any backoff. Required unless `back_off` is `false`.
+    /// Upper bound of any backoff. Required unless `back_off` is `false` or `attempts` is 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cap: Option<HumanDuration>,
     /// Retry budget, as a percentage of the load's operations. Defaults to 20.

@@ -21,11 +21,12 @@ use super::{
 static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/presets");
 
 /// The sections besides `system` for which a preset can give defaults.
-const DEFAULTS: [&str; 6] = [
+const DEFAULTS: [&str; 7] = [
     "load",
     "steady_state",
     "settle",
     "drain_timeout",
+    "status_interval",
     "expect",
     "fault_model",
 ];
@@ -276,7 +277,7 @@ pub(super) fn add_to_schema(schema: &mut Value) {
             "description": "Starts from a built-in system (see `firedrill list presets`), or from a preset file such as \
                 `./ours.yaml`, relative to this file. The other keys override it: maps \
                 merge by key, null removes a key, and other values replace the preset's. With `system`, the preset also \
-                gives defaults for `load`, `steady_state`, `settle`, `drain_timeout`, `expect` and `fault_model`.",
+                gives defaults for `load`, `steady_state`, `settle`, `drain_timeout`, `status_interval`, `expect` and `fault_model`.",
             "type": "string",
             "pattern": format!(r"^({})$|/|\.ya?ml$", names.join("|")),
             "examples": names,

@@ -118,6 +118,10 @@ enum Bug {
     StoresRefused(usize),
     /// The first read of each inbox that names no node lacks the messages from before the crash.
     LagsAtFirstRead,
+    /// So does every third read after it, as if a proxy took turns between three servers.
+    ForgetsAtEveryThirdRead,
+    /// No user can log in again while a session is paused.
+    RefusesLoginsForPausedConsumer,
     /// After a crash, this node cannot be read.
     RefusesReads(usize),
     /// No message is ever stored.
@@ -213,8 +217,8 @@ struct State {
     lately_refused: Vec<[String; 2]>,
     /// Those sends, by inbox.
     refused_messages: BTreeMap<String, Vec<Vec<u8>>>,
-    /// The inboxes that have been read without naming a node.
-    read: BTreeSet<String>,
+    /// How often each inbox has been read without naming a node.
+    reads: BTreeMap<String, u32>,
     /// The inboxes that the load has written to.
     used: BTreeSet<String>,
     /// The logins that a passive node refused, by user.
@@ -359,6 +363,7 @@ impl SessionClient for Broker {
         if state.down.contains(&node)
             || node >= NODES
             || (self.has(Bug::RefusesAtOneNode) && node == 1)
+            || (self.has(Bug::RefusesLoginsForPausedConsumer) && state.mailboxes.values().any(|it| it.is_paused))
             || (self.has(Bug::RefusesOne) && session.user == VICTIM)
         {
             return Err(CallFailure::refused("refused"));
@@ -532,7 +537,13 @@ impl SessionClient for Broker {
     }
 
     async fn read(&self, inbox: &str) -> Result<Vec<ReadItem>, CallFailure> {
-        let lags = self.has(Bug::LagsAtFirstRead) && lock(&self.state).read.insert(inbox.to_owned());
+        let reads = *lock(&self.state)
+            .reads
+            .entry(inbox.to_owned())
+            .and_modify(|it| *it += 1)
+            .or_default();
+        let lags = (self.has(Bug::LagsAtFirstRead) && reads == 0)
+            || (self.has(Bug::ForgetsAtEveryThirdRead) && reads.is_multiple_of(3));
         Ok(self.stored(
             inbox,
             lags || matches!(self.settings.bug, Bug::ReturnsEmptyAndIsAsked(_)),

@@ -1,13 +1,12 @@
 //! Connects an external system to its driver.
 
-use std::{collections::BTreeMap, net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use firedrill_backend::{Backend, START_TIMEOUT};
 use firedrill_workload::{
     LoadSpec,
     client::{OpClient, SUBSCRIBE_TIMEOUT},
 };
-use tokio::net::TcpSocket;
 
 use super::{
     Command,
@@ -15,7 +14,7 @@ use super::{
 };
 use crate::{
     CommandSpec, DriverNetwork, SystemError,
-    driver::{Access, ClientSettings, Driver, DriverNode},
+    driver::{Access, ClientSettings, Driver, DriverNode, conformance::refusing_nodes},
 };
 
 /// The driver's output, in the system's directory.
@@ -38,23 +37,7 @@ fn access(spec: &CommandSpec) -> Access {
 /// Fails as [`Driver::start`] does.
 pub async fn start_driver_alone(spec: &CommandSpec, log: &Path) -> Result<Option<Driver>, SystemError> {
     let Some(driver) = &spec.driver else { return Ok(None) };
-    // A socket that is bound but does not listen refuses every connection.
-    let socket = TcpSocket::new_v4().map_err(SystemError::other)?;
-    socket
-        .bind((Ipv4Addr::LOCALHOST, 0).into())
-        .map_err(SystemError::other)?;
-    let address = socket.local_addr().map_err(SystemError::other)?.to_string();
-    let node = |name: &String| {
-        let ports = spec.ports.iter().cloned().chain([CLIENT.to_owned()]);
-        let ports = BTreeMap::from_iter(ports.map(|port| (port, address.clone())));
-        DriverNode {
-            name: name.clone(),
-            address: address.clone(),
-            direct: ports.clone(),
-            advertised: ports,
-        }
-    };
-    let nodes = spec.nodes.keys().map(node).collect();
+    let (_socket, nodes) = refusing_nodes(spec.nodes.keys(), &spec.ports).map_err(SystemError::other)?;
     Ok(Some(
         Driver::start(&driver.command, nodes, log, &access(spec), None).await?,
     ))

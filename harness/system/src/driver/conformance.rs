@@ -1,6 +1,7 @@
 //! Checks a driver against the protocol, with stand-ins for nodes that are down or silent. No real system is needed.
 
 use std::{
+    collections::BTreeMap,
     net::Ipv4Addr,
     path::Path,
     sync::{Arc, Mutex},
@@ -62,19 +63,8 @@ fn require(holds: bool, problem: impl FnOnce() -> String) -> CheckResult {
 /// # Errors
 /// Fails if a local socket cannot be opened.
 pub async fn run(command: &[String], ports: &[String], log: &Path, report: Report<'_>) -> std::io::Result<()> {
-    // A bound socket refuses connections until it listens.
-    let socket = TcpSocket::new_v4()?;
-    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
-    let address = socket.local_addr()?.to_string();
-    let names = ports.iter().cloned().chain(["client".to_owned()]);
-    let direct: std::collections::BTreeMap<_, _> = names.map(|name| (name, address.clone())).collect();
-    let node = DriverNode {
-        name: NODE.to_owned(),
-        address,
-        advertised: direct.clone(),
-        direct,
-    };
-    let started = Driver::start(command, vec![node], log, &Access::default(), None).await;
+    let (socket, nodes) = refusing_nodes([&NODE.to_owned()], ports)?;
+    let started = Driver::start(command, nodes, log, &Access::default(), None).await;
     let problem = started.as_ref().err().map(SystemError::to_string);
     report(
         "prints its address and answers a ping",
@@ -127,6 +117,25 @@ pub async fn run(command: &[String], ports: &[String], log: &Path, report: Repor
     check!("a put is sent at most once, and not if it is FAILED", sent_once);
     report("exits when its standard input ends", exits(&driver).await);
     Ok(())
+}
+
+/// Returns nodes with a `client` port and these `ports`, all at one socket. It refuses connections until it listens.
+pub(crate) fn refusing_nodes<'a>(
+    names: impl IntoIterator<Item = &'a String>,
+    ports: &[String],
+) -> std::io::Result<(TcpSocket, Vec<DriverNode>)> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+    let address = socket.local_addr()?.to_string();
+    let ports = ports.iter().cloned().chain(["client".to_owned()]);
+    let ports = BTreeMap::from_iter(ports.map(|port| (port, address.clone())));
+    let node = |name: &String| DriverNode {
+        name: name.clone(),
+        address: address.clone(),
+        direct: ports.clone(),
+        advertised: ports.clone(),
+    };
+    Ok((socket, names.into_iter().map(node).collect()))
 }
 
 fn body(item: u64) -> Vec<u8> {

@@ -387,9 +387,13 @@ async fn read_back(shared: Arc<Shared>) -> ReadBackSummary {
         async move {
             let mut read = shared.read(log.clone()).await;
             replicas
-                .compare(&mut read, shared.read_items(&log), &log, timeout, |it| {
-                    !shared.is_canary(it)
-                })
+                .compare(
+                    &mut read,
+                    || shared.read_items(&log),
+                    &log,
+                    timeout,
+                    |it| !shared.is_canary(it),
+                )
                 .await;
             read
         }

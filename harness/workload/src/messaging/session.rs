@@ -205,12 +205,18 @@ impl Session {
 
     /// Closes the connection, and waits until the device may open the next.
     async fn recover(&mut self, ended: &Ended) -> ControlFlow<()> {
+        if *ended == Ended::Disconnected {
+            self.record(SessionChange::Held);
+        }
         if self.device.close(ended).await {
             self.failures = 0;
         }
         match (ended, &mut self.faults) {
             (Ended::Fenced, _) => return ControlFlow::Break(()),
-            (Ended::Disconnected, Some(faults)) => faults.stay_disconnected().await,
+            (Ended::Disconnected, Some(faults)) => {
+                faults.stay_disconnected().await;
+                self.record(SessionChange::Released);
+            }
             _ => {}
         }
         // A device that is logging in has nothing to drop, so it only acknowledges a restart.

@@ -173,7 +173,7 @@ fn sessions_missing(system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval>
         let now = match event.change {
             SessionChange::Connected { .. } => true,
             SessionChange::Lost { .. } | SessionChange::Fenced => false,
-            SessionChange::Current { .. } | SessionChange::Paused | SessionChange::Resumed => continue,
+            _ => continue,
         };
         if connected.insert(event.session, now).unwrap_or(false) != now {
             changes.push((event.at, if now { 1 } else { -1 }));

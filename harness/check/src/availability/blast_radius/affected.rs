@@ -13,9 +13,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{
-        Class, FaultOutcome, FaultScope, FaultWindow, History, Item, Observed, SessionChange, SessionsSetUp, SystemView,
-    },
+    history::{Class, FaultOutcome, FaultScope, FaultWindow, History, Item, Observed, SessionsSetUp, SystemView},
 };
 
 use super::{NEVER, requested_at, work::Work};
@@ -185,7 +183,9 @@ pub(super) fn affected<'a>(
         affected.sessions.add([update.session], requested.unwrap_or(update.at));
     }
     if let Some(at) = client_faults.iter().copied().min().filter(|at| *at < period.start) {
-        affected.sessions.add(held_sessions(system, period.start), at);
+        let held = system.held_sessions().into_iter();
+        let carried = held.filter(|(_, held)| held.contains(&period.start));
+        affected.sessions.add(carried.map(|(it, _)| it.session), at);
     }
     add_sessions_on_targets(logins, &node_faults, &mut affected.sessions);
     for update in &system.sessions {
@@ -193,19 +193,6 @@ pub(super) fn affected<'a>(
         affected.recipients.add([system.recipient_session(update)], since);
     }
     affected
-}
-
-/// Returns the sessions that a client fault keeps paused or disconnected `at` that time.
-fn held_sessions(system: &SystemView, at: Nanos) -> BTreeSet<u64> {
-    let mut held = BTreeSet::new();
-    for update in system.sessions.iter().filter(|it| it.at < at) {
-        if matches!(update.change, SessionChange::Resumed | SessionChange::Connected { .. }) {
-            held.remove(&update.session);
-        } else if update.change.is_requested() {
-            held.insert(update.session);
-        }
-    }
-    held
 }
 
 /// An attempt to log in: the session, when it began, and the node.

@@ -35,9 +35,49 @@ impl Episodes {
         let mut faults = Vec::from_iter(history.faults.iter().filter(|it| it.outcome != FaultOutcome::Skipped));
         faults.retain(|it| requested_at(it) < history.load_end());
         faults.sort_by_key(|it| requested_at(it));
+        let work_during = |period: Range<Nanos>| work::all(history, system, period, !system.sessions.is_empty());
+        let first_fault = faults.first().map_or(steady, |it| requested_at(it));
+        let usual = LazyCell::new(|| usual_loss_percent(history, system, steady..first_fault.max(steady)));
+
+        let Self {
+            mut certain,
+            mut possible,
+        } = Self::after_pauses(history, &faults);
+        let after_pause = certain.clone();
+        if let Some(&last) = certain.last().max(possible.last()) {
+            for lost in work_during(steady..last).filter(|it| it.is_lost) {
+                certain.retain(|start| !(lost.decided..lost.ended.plus(history.stable_for())).contains(start));
+                let stuck_since = lost.decided.min(lost.intended.plus(BRIEF_CALM));
+                possible.retain(|start| !(stuck_since..lost.ended.plus(BRIEF_CALM)).contains(start));
+            }
+        }
+        // A system that loses at random is never without a loss for long.
+        for start in after_pause.into_iter().filter(|it| !certain.contains(it) && *usual > 0) {
+            let earlier = faults.iter().map(|it| requested_at(it)).rfind(|at| *at < start);
+            let work = work_during(earlier.unwrap_or(steady)..start);
+            possible.extend(first_calm(
+                history,
+                work,
+                start.minus(history.stable_for())..start,
+                *usual,
+            ));
+        }
+        possible.extend(after_overlaps(history, system, &faults, || *usual));
+
+        certain.retain(|start| *start > steady);
+        certain.insert(0, steady);
+        possible.retain(|start| *start > steady);
+        possible.extend(&certain);
+        possible.sort_unstable();
+        possible.dedup();
+        Self { certain, possible }
+    }
+
+    /// Returns the starts of the `faults` that follow a long enough time without a fault, whatever was lost during that time.
+    fn after_pauses(history: &History, faults: &[&FaultWindow]) -> Self {
         let (mut certain, mut possible) = (Vec::new(), Vec::new());
         let (mut last_end, mut last_end_on_nodes) = (None::<Nanos>, None::<Nanos>);
-        for fault in &faults {
+        for fault in faults {
             let (at, ended) = (requested_at(fault), Some(fault.ended().unwrap_or(NEVER)));
             let is_after = |end: Nanos, calm: Duration| end < at && at.since(end) >= calm;
             let is_on_clients = matches!(fault.effects.scope, FaultScope::Sessions | FaultScope::Clients(_));
@@ -53,57 +93,6 @@ impl Episodes {
             last_end = last_end.max(ended);
             last_end_on_nodes = last_end_on_nodes.max(ended.filter(|_| !is_on_clients));
         }
-        let after_pause = certain.clone();
-        if let Some(&last) = certain.last().max(possible.last()) {
-            let work = work::all(history, system, steady..last, !system.sessions.is_empty());
-            for lost in work.filter(|it| it.is_lost) {
-                certain.retain(|start| !(lost.decided..lost.ended.plus(history.stable_for())).contains(start));
-                let stuck_since = lost.decided.min(lost.intended.plus(BRIEF_CALM));
-                possible.retain(|start| !(stuck_since..lost.ended.plus(BRIEF_CALM)).contains(start));
-            }
-        }
-        let first_fault = faults.first().map_or(steady, |it| requested_at(it));
-        let usual = LazyCell::new(|| usual_loss_percent(history, system, steady..first_fault.max(steady)));
-        for start in after_pause.into_iter().filter(|it| !certain.contains(it) && *usual > 0) {
-            let earlier = faults.iter().map(|it| requested_at(it)).rfind(|at| *at < start);
-            let work = work::all(
-                history,
-                system,
-                earlier.unwrap_or(steady)..start,
-                !system.sessions.is_empty(),
-            );
-            possible.extend(first_calm(
-                history,
-                work,
-                start.minus(history.stable_for())..start,
-                *usual,
-            ));
-        }
-        let logins = LazyCell::new(|| logins(system));
-        for (fault, period) in outlasted(history, &faults) {
-            let others = affected(
-                history,
-                system,
-                &logins,
-                period.start.plus(Duration::from_nanos(1))..period.end,
-            );
-            if others.all.is_none() {
-                let work = work::all(
-                    history,
-                    system,
-                    requested_at(fault)..period.end,
-                    others.judges_deliveries,
-                );
-                let bystanders = work.filter(|it| others.since(system, it) == NEVER);
-                possible.extend(first_calm(history, bystanders, period, *usual));
-            }
-        }
-        certain.retain(|start| *start > steady);
-        certain.insert(0, steady);
-        possible.retain(|start| *start > steady);
-        possible.extend(&certain);
-        possible.sort_unstable();
-        possible.dedup();
         Self { certain, possible }
     }
 
@@ -112,6 +101,29 @@ impl Episodes {
         let earlier = self.possible.iter().copied().take_while(|start| *start <= at);
         earlier.last().unwrap_or_default()
     }
+}
+
+/// For each fault that ends while others are active, returns when the bystanders of those others were served again.
+fn after_overlaps(
+    history: &History,
+    system: &SystemView,
+    faults: &[&FaultWindow],
+    usual_loss_percent: impl Fn() -> u64,
+) -> Vec<Nanos> {
+    let logins = LazyCell::new(|| logins(system));
+    let calm_after = |(fault, period): (&FaultWindow, Range<Nanos>)| {
+        let after_end = period.start.plus(Duration::from_nanos(1))..period.end;
+        let others = Some(affected(history, system, &logins, after_end)).filter(|it| it.all.is_none())?;
+        let work = work::all(
+            history,
+            system,
+            requested_at(fault)..period.end,
+            others.judges_deliveries,
+        );
+        let bystanders = work.filter(|it| others.since(system, it) == NEVER);
+        first_calm(history, bystanders, period, usual_loss_percent())
+    };
+    outlasted(history, faults).into_iter().filter_map(calm_after).collect()
 }
 
 /// Returns each fault that ends while another is active, and the period from then until any fault begins or ends.

@@ -128,15 +128,19 @@ fn judge<'a>(
     };
     for episode in bystanders {
         let (mut sparse, mut sparse_baseline) = (Losses::default(), Counts::default());
+        let mut merged = 0;
         for (traffic, losses) in episode.into_iter().filter(|(_, it)| !it.is_empty()) {
             let baseline = baseline.get(&traffic).copied().unwrap_or_default();
             compare(Some(traffic), &losses, baseline);
             if losses.is_sparse() {
                 sparse.merge(&losses);
                 sparse_baseline.merge(baseline);
+                merged += 1;
             }
         }
-        compare(None, &sparse, sparse_baseline);
+        if merged > 1 {
+            compare(None, &sparse, sparse_baseline);
+        }
     }
     (judged, excesses)
 }

@@ -81,8 +81,9 @@ pub(super) fn unusable_driver_or_guarantee_is_not_blamed_on_the_system() {
 
 pub(super) fn validate_and_run_refuse_what_the_driver_lacks() {
     let kill = json!([{ "at": "0s", "kill": "leader", "heal_after": "300ms" }]);
-    let with_load = |load| {
-        let mut scenario = scenario("queue", json!([])).system(json!({ "guarantee": ["exactly_once"] }));
+    let with_load = |traits, load: Value| {
+        let guarantee = load.get("register").is_none().then_some(["exactly_once"]);
+        let mut scenario = scenario(traits, json!([])).system(json!({ "guarantee": guarantee }));
         (scenario.0["load"], scenario.0["steady_state"]) = (json!([load]), json!({ "for": "1s" }));
         scenario
     };
@@ -99,15 +100,34 @@ pub(super) fn validate_and_run_refuse_what_the_driver_lacks() {
         4,
         &["`reports_status`"],
     );
+    let groups = json!({ "users": 4, "devices": 2, "topics": 1, "consumer_groups": true });
     for (scenario, feature) in [
         (scenario("no-status", kill), "`reports_status`"),
         (
-            with_load(json!({ "send": { "users": 4 }, "rate": "9/s" })),
+            with_load("queue", json!({ "send": { "users": 4 }, "rate": "9/s" })),
             "`sessions`",
         ),
         (
-            with_load(json!({ "put": { "keys": 1, "read_every": "1s" }, "rate": "9/s" })),
+            with_load(
+                "queue",
+                json!({ "put": { "keys": 1, "read_every": "1s" }, "rate": "9/s" }),
+            ),
             "`reads`",
+        ),
+        (
+            with_load("queue", json!({ "register": { "keys": 1 }, "rate": "9/s" })),
+            "`registers`",
+        ),
+        (
+            with_load(
+                "announces-more",
+                json!({ "register": { "keys": 1, "reads": "local" }, "rate": "9/s" }),
+            ),
+            "`local_reads`",
+        ),
+        (
+            with_load("announces-more", json!({ "send": groups, "rate": "9/s" })),
+            "`consumer_groups`",
         ),
     ] {
         assert_output(&validate(&scenario), 4, &["refused", feature]);

@@ -242,6 +242,9 @@ impl Driver for Broker {
             routes: self.has("routes"),
             shards: self.has("sharded"),
             consumes: true,
+            // Only for loads that are refused before they use these two.
+            sessions: self.has("announces-more"),
+            registers: self.has("announces-more"),
             reads: !self.has("queue"),
             reports_status: !self.has("no-status"),
             ..DriverFeatures::default()

@@ -331,7 +331,7 @@ fn retry(retry: &RetryEntry, path: &str, findings: &mut Findings<'_>) {
     findings.check_range(&format!("{path}.retry.attempts"), retry.attempts, 1..=ATTEMPTS_MAX);
     for (key, value) in [("base", retry.base), ("cap", retry.cap)] {
         findings.check(
-            value.is_some() == retry.back_off,
+            value.is_some() == retry.back_off || (value.is_none() && retry.attempts == 1),
             &format!("{path}.retry.{key}"),
             || match value {
                 Some(value) => format!("`{key}: {value}` has no effect with `back_off: false`; remove one of them"),

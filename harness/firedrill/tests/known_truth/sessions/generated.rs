@@ -6,7 +6,7 @@ use super::*;
 
 const SEEDS_PER_KIND: u64 = 4;
 /// Each kind of run is one fault, and one bug that it brings out or none.
-const KINDS: u64 = 43;
+const KINDS: u64 = 45;
 const TIMEOUT_MS: f64 = 500.0;
 
 /// What must follow from a run's bug.
@@ -281,6 +281,17 @@ impl Script {
                 script.features.read = Read::Replicas;
                 (Bug::LagsAtFirstRead, Passes)
             }
+            43 => {
+                (script.allows_loss, script.features.read) = (false, Read::Replicas);
+                (Bug::ForgetsAtEveryThirdRead, Violates("lost-acked"))
+            }
+            44 => {
+                // The pause does not excuse the users whom the second step has released. No budget limits their wait.
+                (script.devices, script.topics) = (1, 0);
+                "pause_clients: { share: 0.2 }, heal_after: 15s".clone_into(&mut script.step);
+                (script.later_step, script.later_at_s) = (Some("disconnect: { share: 0.5 }, heal_after: 2s"), 2);
+                (Bug::RefusesLoginsForPausedConsumer, Passes)
+            }
             kind => {
                 (script.topics, script.allows_loss) = (script.topics.max(2), false);
                 script.features.claims_atomic_fan_out = kind == 12;
@@ -333,7 +344,7 @@ impl Script {
         let (success, steady) = match self.bug {
             Bug::IsLossyWithIdleMembers => (50, 20),
             Bug::RefusesSome | Bug::RefusesSomeAndForSlowConsumer | Bug::StoresRefused(_) => {
-                loads[0]["retry"] = json!({ "attempts": 1, "base": "20ms", "cap": "1s" });
+                loads[0]["retry"] = json!({ "attempts": 1 });
                 (70, 5)
             }
             _ => (99, 2),
@@ -420,6 +431,17 @@ async fn check(seed: u64) -> bool {
             assert!(error.abs() < 300.0, "{name} is off by {error} ms in {what}");
         }
     }
+    if script.bug == Bug::RefusesLoginsForPausedConsumer {
+        // They are released at 4 s, and cannot log in until 16 s.
+        let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
+        assert!(
+            row.downtime_ms.value() > Some(10_000.0),
+            "{:?} of {what}",
+            row.downtime_ms
+        );
+    }
+    let is_stale = outcome.summary.contains("counts as a stale read");
+    assert_eq!(is_stale, script.bug == Bug::LagsAtFirstRead, "{what}");
     let has_crash = script.step.starts_with("crash") || script.later_step == Some(CRASH);
     let is_unjudged = outcome.summary.contains("without a `status` from the driver");
     assert_eq!(is_unjudged, has_crash && script.features.shards == 0, "{what}");

@@ -119,9 +119,13 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
             };
             let address = &shared.population.inboxes[inbox].address;
             replicas
-                .compare(&mut result, read(&shared, inbox), address, READ_TIMEOUT, |it| {
-                    !is_marker(it)
-                })
+                .compare(
+                    &mut result,
+                    || read(&shared, inbox),
+                    address,
+                    READ_TIMEOUT,
+                    |it| !is_marker(it),
+                )
                 .await;
             result
         }
