@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use firedrill_core::base::{Exit, did_you_mean};
 use firedrill_report as report;
-use firedrill_report::{METRICS, OutageChange, OutageComparison, Readings, Scorecard};
+use firedrill_report::{BudgetVerdict, METRICS, OutageChange, OutageComparison, Readings, Scorecard};
 
 use crate::{
     catalogue,
@@ -33,8 +33,8 @@ how many are needed. This build analyzes all runs again. See docs/recovery-time.
 
 Exit codes:
   7  a run of B violated a check
-  6  a metric is worse, or a run of B exceeded a budget and no run of A failed
-  5  B may be worse: there are too few runs, an interval is too wide, or a run of B was inconclusive or incomplete
+  6  a metric is worse, or a run of B exceeded a budget that no run of A exceeded
+  5  B may be worse: there are too few runs, an interval is too wide, a run was inconclusive, or one of B incomplete
   2  there is nothing to compare
   0  B is no worse than A
 Two scorecards are compared outage by outage: 6 for a new failure or loss, and 5 if one lacks a result.";
@@ -148,6 +148,8 @@ fn verdict(args: &Args, a: &Readings, b: &Readings, comparison: &report::Compari
         ))
     } else if comparison.is_worse() {
         Some((Exit::Budget, "B is worse than A".to_owned()))
+    } else if let Some((_, budget)) = b.exceeded.difference(&a.exceeded).next().filter(|_| b.failed > 0) {
+        Some((Exit::Budget, format!("only B exceeded the budget {budget}")))
     } else if b.failed > 0 && (a.failed == 0 || args.strict) {
         Some((
             Exit::Budget,
@@ -167,6 +169,7 @@ fn why_undecided(args: &Args, a: &Readings, b: &Readings, comparison: &report::C
     };
     let why = match a.runs.keys().chain(b.runs.keys()).find(is_uncovered) {
         _ if b.excluded + b.inconclusive > 0 => "not every run of B has a verdict",
+        _ if a.inconclusive > 0 => "not every run of A has a verdict, so its readings may be too high",
         Some(scenario) => return Some(format!("{scenario} does not have each metric on both sides")),
         None if comparison.is_inconclusive() => "there are too few readings; raise --repeat, or choose with --metric",
         None if comparison.may_be_worse() => "an interval is too wide to rule out a regression; raise --repeat",
@@ -246,6 +249,10 @@ fn readings_of(runs: impl Iterator<Item = (PathBuf, Option<String>)>) -> Ended<(
         exits.push(exit_for_truncation(&run, analysis.torn.as_deref()));
         let mut result = report::RunResult::of(&analysis);
         result.scenario = name.unwrap_or(result.scenario);
+        let exceeded = analysis.budgets.iter().filter(|it| it.verdict == BudgetVerdict::Fail);
+        readings
+            .exceeded
+            .extend(exceeded.map(|it| (result.scenario.clone(), it.expr.clone())));
         readings.add_run(analysis.torn.is_none().then_some(&result));
     }
     Ok((readings, Exit::worst(exits)))
@@ -336,6 +343,8 @@ mod tests {
             violated,
             inconclusive,
             excluded,
+            // Each failed run exceeds another budget.
+            exceeded: (0..failed).map(|it| ("scripted".to_owned(), it.to_string())).collect(),
             ..clean.clone()
         };
         let (none, failed) = ([0; 4], [1, 0, 0, 0]);
@@ -346,6 +355,9 @@ mod tests {
             ("downtime", failed, failed, true, Some(Exit::Budget)),
             ("downtime", [1, 1, 0, 0], [1, 1, 0, 0], false, Some(Exit::Violation)),
             ("downtime", none, [0, 0, 1, 0], false, Some(Exit::Inconclusive)),
+            ("downtime", [0, 0, 1, 0], none, false, Some(Exit::Inconclusive)),
+            ("downtime", failed, [2, 0, 0, 0], false, Some(Exit::Budget)),
+            ("downtime", [2, 0, 0, 0], failed, false, None),
             ("downtime", none, [0, 0, 0, 1], false, Some(Exit::Inconclusive)),
             ("all_clear_after_heal", none, none, false, Some(Exit::Inconclusive)),
         ] {

@@ -92,11 +92,15 @@ pub(crate) fn collect<'a>(sampler: &Sampler<'a>, episodes: &[Episode], subsets: 
         if let Some(backlog) = collector.backlog.as_mut().filter(|_| sample.ok || !allows_loss) {
             backlog.add(sample);
         }
-        let is_held = collector.baseline.is_some_and(|it| held.delayed(sample, it.p99_max));
+        let sample = collector
+            .baseline
+            .map_or(Some(*sample), |it| held.without_holds(sample, it.p99_max));
+        let Some(sample) = sample.filter(|it| load.contains(&it.intended)) else {
+            return;
+        };
         match &mut collector.thinner {
-            _ if is_held || !load.contains(&sample.intended) => {}
-            Some(thinner) => thinner.add(sample),
-            None => collector.all.push(*sample),
+            Some(thinner) => thinner.add(&sample),
+            None => collector.all.push(sample),
         }
     });
     collectors.into_iter().map(Collector::finish).collect()

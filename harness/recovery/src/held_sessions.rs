@@ -23,10 +23,21 @@ impl HeldSessions {
         held
     }
 
-    /// Returns whether a message was for a held recipient, and was not yet slower than `limit` when the recipient stopped
-    /// receiving. That includes a failed send, or else the recipient would seem to have had only failures.
-    pub(crate) fn delayed(&self, delivery: &Sample<'_>, limit: Duration) -> bool {
-        let mut intervals = self.0.get(&delivery.session).into_iter().flatten();
-        intervals.any(|it| (it.start.minus(limit)..it.end).contains(&delivery.intended) && delivery.done >= it.start)
+    /// Returns what a delivery says about the system, if its recipient was held while it was under way.
+    ///
+    /// That is nothing, unless the delivery was already slower than `limit` when the recipient stopped receiving. It then counts
+    /// as failed at that time. A failed send says nothing either, or else the recipient would seem to have had only failures.
+    pub(crate) fn without_holds<'a>(&self, delivery: &Sample<'a>, limit: Duration) -> Option<Sample<'a>> {
+        let intervals = self.0.get(&delivery.session).into_iter().flatten();
+        let met = intervals.filter(|it| delivery.intended < it.end && delivery.done >= it.start);
+        match met.map(|it| it.start).min() {
+            None => Some(*delivery),
+            Some(start) if delivery.intended >= start.minus(limit) => None,
+            Some(start) => Some(Sample {
+                done: start,
+                ok: false,
+                ..*delivery
+            }),
+        }
     }
 }

@@ -362,8 +362,13 @@ fn lost(history: &History, system: &SystemView, class: Class) -> Measurement {
 }
 
 /// Returns how often a session of `group` lost its connection during `window`, other than by a client fault.
-#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+///
+/// A paused session notices the loss only when it resumes. The upper limit includes it if only part of the pause is in `window`.
 fn disconnects(history: &History, system: &SystemView, group: &str, window: &Range<Nanos>) -> Measurement {
+    /// A resumed session first reads what had arrived before the loss.
+    const NOTICE_AFTER_PAUSE: Duration = Duration::from_secs(1);
+    /// A session may record its resumption this long after the heal.
+    const RESUME_DELAY: Duration = Duration::from_millis(250);
     if system.sessions.is_empty() {
         return Measurement::None;
     }
@@ -376,12 +381,39 @@ fn disconnects(history: &History, system: &SystemView, group: &str, window: &Ran
         .max(steady);
     let is_member =
         |session| group == ALL_CLIENTS || system.session_groups.get(session).is_some_and(|it| it.contains(group));
-    let own = system
-        .sessions
-        .iter()
-        .filter(|it| (from..window.end).contains(&it.at) && is_member(&it.session));
-    let lost = own.filter(|it| matches!(it.change, SessionChange::Lost { .. }) && !it.change.is_requested());
-    Measurement::count(lost.count() as f64)
+    let mut pauses = BTreeMap::<u64, Vec<Range<Nanos>>>::new();
+    for (update, held) in system
+        .held_sessions()
+        .into_iter()
+        .filter(|it| it.0.change == SessionChange::Paused)
+    {
+        pauses.entry(update.session).or_default().push(held);
+    }
+    let (mut count, mut possible) = (0_u32, 0_u32);
+    let own = system.sessions.iter().filter(|it| is_member(&it.session));
+    for lost in own.filter(|it| matches!(it.change, SessionChange::Lost { .. }) && !it.change.is_requested()) {
+        let is_explained = |since: Nanos| {
+            history
+                .faults
+                .iter()
+                .filter_map(|it| it.requested)
+                .any(|at| (since..lost.at).contains(&at))
+        };
+        let mut earlier = pauses.get(&lost.session).into_iter().flatten().rev();
+        let pause = earlier.find(|it| it.end <= lost.at);
+        let pause = pause.filter(|it| lost.at.since(it.end) < NOTICE_AFTER_PAUSE && !is_explained(it.end));
+        let is_during = |it: &Range<Nanos>| it.start >= from && it.end < window.end.plus(RESUME_DELAY);
+        if (from..window.end).contains(&lost.at) || pause.is_some_and(is_during) {
+            count += 1;
+        } else if pause.is_some_and(|it| it.start < window.end && it.end > from) {
+            possible += 1;
+        }
+    }
+    Measurement::Value {
+        value: count.into(),
+        below: 0.0,
+        above: possible.into(),
+    }
 }
 
 fn service_metric<'a>(samples: impl Iterator<Item = Sample<'a>>, expr: &Expr) -> Measurement {

@@ -133,6 +133,8 @@ pub struct Readings {
     pub failed: usize,
     /// Number of those runs that violated a check.
     pub violated: usize,
+    /// The scenario and the text of each budget that a run exceeded. [`Readings::add_run`] does not know them.
+    pub exceeded: BTreeSet<(String, String)>,
     /// The distinct values of each version field across the runs.
     pub versions: BTreeMap<String, BTreeSet<String>>,
 }
@@ -208,6 +210,11 @@ impl Readings {
         Ok(Self {
             metrics: metrics.collect(),
             runs: self.runs.into_values().map(|runs| (scenario.clone(), runs)).collect(),
+            exceeded: self
+                .exceeded
+                .into_iter()
+                .map(|(_, budget)| (scenario.clone(), budget))
+                .collect(),
             ..self
         })
     }

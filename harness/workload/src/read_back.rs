@@ -14,7 +14,6 @@ use tokio::task::JoinSet;
 
 use crate::{
     ReadBackSummary,
-    balancer::Health,
     client::{CallFailure, OpClient},
     engine::Engine,
 };
@@ -84,12 +83,30 @@ pub(crate) async fn read_logs<F: Future<Output = ReadBack> + Send + 'static>(
     }
 }
 
+/// A log that each node is asked for.
+pub(crate) struct Log<'a> {
+    /// The client's name for the log.
+    pub(crate) address: &'a str,
+    /// The timeout of one read.
+    pub(crate) timeout: Duration,
+    /// Tells the load's items from the harness's own.
+    pub(crate) is_load: &'a (dyn Fn(&ReadItem) -> bool + Sync),
+    /// The acknowledged markers that the final read returned. Each copy must have them too.
+    pub(crate) markers: BTreeSet<u64>,
+}
+
+struct Replica {
+    index: usize,
+    name: String,
+    /// Whether it served and no longer does. It may be a former primary, or be down, which the health checks report.
+    has_stopped_serving: bool,
+}
+
 /// Asks each node for the logs that the final read has returned. A node may serve although it has lost its copy.
 pub(crate) struct ReplicaReader {
     engine: Arc<Engine>,
     client: Arc<dyn OpClient>,
-    /// The index and name of each node.
-    nodes: Vec<(usize, String)>,
+    nodes: Vec<Replica>,
     /// The nodes that could not be read. They are not asked for further logs.
     unreadable: Mutex<BTreeSet<usize>>,
     /// Until then, a node that lacks items may only be lagging.
@@ -104,10 +121,12 @@ impl ReplicaReader {
             .filter(|it| it.names().len() > 1 && client.reads_through_nodes())
         {
             let (serving, all) = (balancer.serving(), balancer.names().iter().cloned().enumerate());
-            // A follower may refuse the load and still be read. The health checks report a node that has stopped serving.
-            let is_asked =
-                |health: Health, name: &String| !health.is_absent && (serving.contains(name) || !health.has_served);
-            nodes.extend(all.filter(|(index, name)| is_asked(balancer.health(*index), name)));
+            let members = all.filter(|(index, _)| !balancer.health(*index).is_absent);
+            nodes.extend(members.map(|(index, name)| Replica {
+                has_stopped_serving: balancer.health(index).has_served && !serving.contains(&name),
+                index,
+                name,
+            }));
         }
         Arc::new(Self {
             engine: Arc::clone(engine),
@@ -118,38 +137,38 @@ impl ReplicaReader {
         })
     }
 
-    /// Records how each node's copy differs from the final `read`. `address` is the client's name for the log. `is_load`
-    /// tells the load's items from the harness's own, which `read` does not have.
+    /// Records how each node's copy of `log` differs from the final `read`, which has only the load's items.
     ///
     /// If a copy has more than `read`, the final read may have asked a node that was only lagging. See [`Self::caught_up`].
     pub(crate) async fn compare<F: Future<Output = Result<Vec<ReadItem>, String>>>(
         &self,
         read: &mut ReadBack,
         read_again: impl Fn() -> F,
-        address: &str,
-        timeout: Duration,
-        is_load: impl Fn(&ReadItem) -> bool,
+        log: &Log<'_>,
     ) {
-        let mut copies = self.read_copies(read, address, timeout, &is_load).await;
+        let mut copies = self.read_copies(read, log).await;
         if copies.iter().any(|it| !it.extra.is_empty())
-            && let Some(items) = self.caught_up(&read.items, read_again, &is_load).await
+            && let Some(items) = self.caught_up(&read.items, read_again, log).await
         {
-            let (at, system) = (self.engine.clock.now(), &self.engine.system);
-            (read.items, read.ended) = (items, at);
-            self.engine.recorder.record(Event::Harness(HarnessEvent {
-                at,
-                kind: HarnessKind::Unconfirmed,
-                text: format!(
-                    "a final read of {system} lacked entries that every later read returned, so it counts as a stale read and not as a loss"
-                ),
-            }));
+            (read.items, read.ended) = (items, self.engine.clock.now());
+            self.warn(format!(
+                "a final read of {} lacked entries that every later read returned, so it counts as a stale read and not as a loss",
+                self.engine.system
+            ));
             // A node that could not be read is not asked again.
             copies.retain(|it| it.error.is_some());
-            copies.extend(self.read_copies(read, address, timeout, &is_load).await);
+            copies.extend(self.read_copies(read, log).await);
         }
         for copy in copies {
             self.engine.recorder.record(Event::custom(copy));
         }
+    }
+
+    fn warn(&self, text: String) {
+        let (at, kind) = (self.engine.clock.now(), HarnessKind::Unconfirmed);
+        self.engine
+            .recorder
+            .record(Event::Harness(HarnessEvent { at, kind, text }));
     }
 
     /// Repeats the final read, and returns the shortest result if every repetition has all of the `first` result and more.
@@ -159,14 +178,19 @@ impl ReplicaReader {
         &self,
         first: &[ReadItem],
         read_again: impl Fn() -> F,
-        is_load: impl Fn(&ReadItem) -> bool,
+        log: &Log<'_>,
     ) -> Option<Vec<ReadItem>> {
-        let mut shortest: Option<Vec<ReadItem>> = None;
+        // The order is judged in each node's copy.
+        let sorted = |items: &[ReadItem]| {
+            let mut keys = Vec::from_iter(items.iter().map(|it| (it.item, it.hash)));
+            keys.sort_unstable();
+            keys
+        };
+        let (first, mut shortest) = (sorted(first), None::<Vec<ReadItem>>);
         for _ in 0..REPETITIONS_PER_NODE * self.nodes.len() {
-            let items = Vec::from_iter(read_again().await.ok()?.into_iter().filter(&is_load));
-            let mut rest = items.iter().map(|it| (it.item, it.hash));
-            let has_first = first.iter().all(|it| rest.any(|other| other == (it.item, it.hash)));
-            if !has_first || items.len() == first.len() {
+            let items = Vec::from_iter(read_again().await.ok()?.into_iter().filter(log.is_load));
+            let mut rest = sorted(&items).into_iter();
+            if items.len() == first.len() || !first.iter().all(|key| rest.any(|it| it == *key)) {
                 return None;
             }
             shortest = shortest.filter(|it| it.len() <= items.len()).or(Some(items));
@@ -175,50 +199,67 @@ impl ReplicaReader {
     }
 
     /// Reads the log through each node, until no node lacks an item or the time to catch up is over.
-    async fn read_copies(
-        &self,
-        read: &ReadBack,
-        address: &str,
-        timeout: Duration,
-        is_load: impl Fn(&ReadItem) -> bool,
-    ) -> Vec<ReplicaRead> {
+    async fn read_copies(&self, read: &ReadBack, log: &Log<'_>) -> Vec<ReplicaRead> {
         let clock = self.engine.clock;
-        let is_readable = |index: &usize| read.complete && !lock(&self.unreadable).contains(index);
-        let mut waiting = Vec::from_iter(self.nodes.iter().filter(|(index, _)| is_readable(index)));
+        let is_readable = |node: &&Replica| read.complete && !lock(&self.unreadable).contains(&node.index);
+        let mut waiting = Vec::from_iter(self.nodes.iter().filter(is_readable));
         let mut results = BTreeMap::new();
         while !waiting.is_empty() {
-            for (index, name) in waiting {
-                let call = || async { self.client.read_through(*index, address).await.result };
-                let found = retry(clock, timeout, format!("no result within {timeout:?}"), call).await;
-                let mut result = ReplicaRead {
-                    system: self.engine.system.clone(),
-                    at: clock.now(),
-                    log: read.log.clone(),
-                    node: name.clone(),
-                    missing: Vec::new(),
-                    extra: Vec::new(),
-                    reordered: Vec::new(),
-                    error: found.as_ref().err().cloned(),
-                };
-                match found {
-                    Ok(copy) => find_differences(&read.items, copy.into_iter().filter(&is_load), &mut result),
-                    Err(_) => drop(lock(&self.unreadable).insert(*index)),
-                }
-                results.insert(*index, result);
+            for node in &waiting {
+                results.extend(self.read_copy(node, read, log).await.map(|it| (node.index, it)));
             }
             add_missing_from_other_copies(&read.items, &mut results);
-            let may_lag = |index: &usize| results.get(index).is_some_and(|it| !it.missing.is_empty());
+            let may_lag = |it: &ReplicaRead| !it.missing.is_empty() || it.missing_markers > 0;
             let has_time = clock.now() < self.catch_up_deadline;
-            waiting = self
+            let lagging = self
                 .nodes
                 .iter()
-                .filter(|(index, _)| has_time && may_lag(index))
-                .collect();
+                .filter(|node| has_time && results.get(&node.index).is_some_and(may_lag));
+            waiting = lagging.collect();
             if !waiting.is_empty() {
                 clock.sleep(RETRY_INTERVAL).await;
             }
         }
         results.into_values().collect()
+    }
+
+    /// Returns `None`, with a warning, if a node that has stopped serving cannot be read at the first attempt.
+    async fn read_copy(&self, node: &Replica, read: &ReadBack, log: &Log<'_>) -> Option<ReplicaRead> {
+        let (clock, timeout) = (self.engine.clock, log.timeout);
+        let call = || async { self.client.read_through(node.index, log.address).await.result };
+        let found = match node.has_stopped_serving {
+            true => {
+                let found = tokio::time::timeout(timeout, call()).await.ok().and_then(Result::ok);
+                if found.is_none() {
+                    lock(&self.unreadable).insert(node.index);
+                    let name = &node.name;
+                    self.warn(format!(
+                        "the copy on {name} was not checked: the node no longer serves, and could not be read"
+                    ));
+                }
+                Ok(found?)
+            }
+            false => retry(clock, timeout, format!("no result within {timeout:?}"), call).await,
+        };
+        let mut result = ReplicaRead {
+            system: self.engine.system.clone(),
+            at: clock.now(),
+            log: read.log.clone(),
+            node: node.name.clone(),
+            missing: Vec::new(),
+            missing_markers: 0,
+            extra: Vec::new(),
+            reordered: Vec::new(),
+            error: found.as_ref().err().cloned(),
+        };
+        let Ok(copy) = found else {
+            lock(&self.unreadable).insert(node.index);
+            return Some(result);
+        };
+        let others = BTreeSet::from_iter(copy.iter().filter(|it| !(log.is_load)(it)).filter_map(|it| it.item));
+        result.missing_markers = log.markers.difference(&others).count();
+        find_differences(&read.items, copy.into_iter().filter(log.is_load), &mut result);
+        Some(result)
     }
 }
 

@@ -40,6 +40,7 @@ impl Checker for NodeRecovery {
             paths::check(history, system, PathKind::BetweenNodes, tally);
             paths::check(history, system, PathKind::IntoStorage, tally);
         }
+        paths::check(history, system, PathKind::AsSent, tally);
         let none_serving = results.iter().all(|it| it.state != NodeState::Serving);
         let mut planned = history.plan().systems.iter();
         let ready_over_http = planned.any(|it| it.name == system.name && it.ready_over_http);
@@ -167,6 +168,11 @@ fn check_copies(history: &History, system: &SystemView, tally: &mut CheckAccumul
                     format!(
                         "lacks {count} acknowledged writes that another node has, such as {}",
                         describe::message(&first)
+                    )
+                }
+                CopyDefect::MissingMarkers(count) => {
+                    format!(
+                        "lacks {count} messages that were acknowledged after the last heal, and that the final read has"
                     )
                 }
                 CopyDefect::Foreign(Some(id)) => format!("has {}, which was not written to this log", message(id)),

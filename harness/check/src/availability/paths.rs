@@ -9,7 +9,8 @@ pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tall
     let Some(checked) = system.paths_checked(kind) else {
         return;
     };
-    tally.add_assertions(checked.working);
+    // The markers that arrived have been counted with their paths.
+    tally.add_assertions(if kind == PathKind::AsSent { 0 } else { checked.working });
     let standby = &history.plan().expect.standby_nodes;
     let has_standby = |path: &BrokenPath| {
         [&path.from, &path.to]
@@ -27,6 +28,12 @@ pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tall
         tally.violated(checked.at, || {
             let on = |node: &Option<String>| node.as_ref().map(|it| format!(" on {it}")).unwrap_or_default();
             let (inbox, error) = (&path.inbox, &path.error);
+            if kind == PathKind::AsSent {
+                let (device, from, to) = (describe::device(path.user, path.device), on(&path.from), on(&path.to));
+                return format!(
+                    "after the load, a message to {inbox} from a sender{from} reached {device}{to}, which {error}"
+                );
+            }
             let recipient = match (kind, &path.to) {
                 (PathKind::BetweenNodes, Some(node)) => format!("its subscribers on {node}"),
                 (PathKind::IntoStorage, _) => "its stored history".to_owned(),

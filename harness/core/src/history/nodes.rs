@@ -289,7 +289,8 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             (_, state) => state,
         };
     }
-    let paths = [PathKind::BetweenNodes, PathKind::IntoStorage].map(|kind| system.paths_checked(kind));
+    let paths =
+        [PathKind::BetweenNodes, PathKind::IntoStorage, PathKind::AsSent].map(|kind| system.paths_checked(kind));
     let broken = paths.iter().flatten().flat_map(|it| &it.broken);
     let reads = system.events::<ReplicaRead>();
     let incomplete = reads.filter(|read| system.defect_of(read).is_some());

@@ -24,6 +24,9 @@ pub enum PathKind {
     ToOfflineSession,
     /// To each member of each consumer group, if the system may lose messages.
     ToGroupMember,
+    /// The arrivals of those markers: only at subscribers, with the right sender, and as often and in the order that the
+    /// guarantee allows. `broken` lists the recipients at which that did not hold.
+    AsSent,
 }
 
 /// Markers were sent along paths after the load had ended. A path is one sender and one inbox.
@@ -73,6 +76,9 @@ pub struct ReplicaRead {
     pub node: String,
     /// The items that the final read or another node returned, and that this node did not, or returned with another body.
     pub missing: Vec<u64>,
+    /// The number of acknowledged markers that the final read returned, and that this node did not.
+    #[serde(default)]
+    pub missing_markers: usize,
     /// The items that it returned more often than the final read did. `None` stands for a body without an item's id.
     pub extra: Vec<Option<u64>>,
     /// The items of both reads in this node's order. Empty if that is the order of the final read.
@@ -91,6 +97,8 @@ pub enum CopyDefect<'a> {
         /// Their number.
         count: usize,
     },
+    /// It lacks this many of the markers that were acknowledged after the load.
+    MissingMarkers(usize),
     /// It has an entry that no client wrote to this log. The value is the item's id, if the body has one.
     Foreign(Option<u64>),
     /// It has this item more often than the final read, although the guarantee allows no duplicates.
@@ -114,6 +122,9 @@ impl SystemView {
         if let Some(first) = missing.next() {
             let (first, count) = (Box::new(first), 1 + missing.count());
             return Some(CopyDefect::Missing { first, count });
+        }
+        if read.missing_markers > 0 {
+            return Some(CopyDefect::MissingMarkers(read.missing_markers));
         }
         let belongs = |id: u64| self.item(id).is_some_and(|it| it.log.as_str() == read.log);
         if let Some(id) = read.extra.iter().find(|id| !id.is_some_and(belongs)) {

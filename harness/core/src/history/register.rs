@@ -42,7 +42,7 @@ pub struct RegisterOperation {
 
 impl CustomSubject for RegisterOperation {}
 
-/// A linearizable read of a key after the load.
+/// A read of a key after the load. It is linearizable, or local if the load's reads were.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinalValue {
     /// The system.

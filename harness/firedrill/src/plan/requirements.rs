@@ -5,9 +5,11 @@ use std::path::Path;
 
 use firedrill_backend as backend;
 use firedrill_backend::Capability;
+use firedrill_core::base::{Class, expr::Expr};
 use firedrill_fault::ProcedureStep;
 use firedrill_system as system;
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec, driver::Driver};
+use firedrill_workload::LoadSpec;
 
 use super::model::{Plan, shifts_clocks};
 
@@ -28,7 +30,7 @@ pub fn missing(plan: &Plan) -> Option<String> {
     unsupported(plan).or_else(|| missing_on_host(plan))
 }
 
-/// Starts each driver of `plan` without its system, and returns the first reason why a run would stop at that driver. The
+/// Starts each driver of `plan` without its system, and returns the first reason why a run could not pass with that driver. The
 /// drivers' output goes to the file `log`.
 pub async fn missing_in_drivers(plan: &Plan, log: &Path) -> Option<String> {
     for spec in &plan.systems {
@@ -39,11 +41,34 @@ pub async fn missing_in_drivers(plan: &Plan, log: &Path) -> Option<String> {
             Err(error) => return Some(error.to_string()),
         };
         let loads = Vec::from_iter(plan.loads.iter().filter(|it| it.system == spec.name).cloned());
-        if let Some(why) = missing_status(plan, &spec.name, &driver).or_else(|| driver.missing_feature(&loads)) {
+        let missing = missing_status(plan, &spec.name, &driver).or_else(|| driver.missing_feature(&loads));
+        if let Some(why) = missing.or_else(|| unmeasurable(plan, &loads, &driver)) {
             return Some(why);
         }
     }
     None
+}
+
+/// Returns why a `put` load through `driver` could only end as inconclusive.
+fn unmeasurable(plan: &Plan, loads: &[LoadSpec], driver: &Driver) -> Option<String> {
+    let system = &loads
+        .iter()
+        .find(|it| it.class == Class::Put && !driver.consumes())?
+        .system;
+    let mut budgets = plan.expect.recovery.iter().chain(&plan.expect.slo);
+    let is_own = |it: &Expr| plan.systems.len() == 1 || it.select.get("system") == Some(system);
+    if let Some(budget) = budgets.find(|it| it.class == "deliver" && is_own(it)) {
+        return Some(format!(
+            "the budget `{budget}` needs deliveries, but the driver of system `{system}` does not have the feature `consumes`; \
+             remove the budget, or implement `consume`"
+        ));
+    }
+    (!driver.reads() && plan.expect.checks.includes("lost-acked")).then(|| {
+        format!(
+            "the check `lost-acked` must find the writes, but the driver of system `{system}` has neither the feature `reads` \
+             nor `consumes`; implement `read` or `consume`"
+        )
+    })
 }
 
 /// Returns the remedy if a step on `system` must know the nodes' roles, and its `driver` does not report them.

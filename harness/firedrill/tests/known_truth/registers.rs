@@ -37,6 +37,8 @@ enum OldKeys {
     Kept,
     Forgotten,
     Refused,
+    /// Only a local read of a register shows it.
+    ForgottenLocally,
     /// These three affect only logs.
     Reversed,
     Repeated,
@@ -51,6 +53,9 @@ struct Settings {
     old_keys: OldKeys,
     /// Whether that replica refuses the load, like a follower that can only be read.
     is_read_only: bool,
+    /// Whether it does so only after the first second, like a former primary.
+    #[serde(default)]
+    is_demoted: bool,
 }
 
 struct Store {
@@ -61,6 +66,13 @@ struct Store {
     values: Mutex<BTreeMap<String, (u64, Nanos)>>,
     /// The items of each log, and when each was written.
     logs: Mutex<BTreeMap<String, Vec<(ReadItem, Nanos)>>>,
+}
+
+impl Store {
+    fn refuses(&self, node: usize) -> bool {
+        let is_demoted = self.settings.is_demoted && self.clock.now() > Nanos::from_millis(1000);
+        node == self.settings.afflicted && (self.settings.is_read_only || is_demoted)
+    }
 }
 
 #[async_trait]
@@ -75,7 +87,7 @@ impl OpClient for Store {
 
     async fn request(&self, route: &Route) -> AttemptResult<()> {
         let pick = self.balancer.pick(route).unwrap();
-        if self.settings.is_read_only && pick.index == self.settings.afflicted {
+        if self.refuses(pick.index) {
             return AttemptResult::failed(CallFailure::refused("read-only"));
         }
         pick.succeeded();
@@ -90,6 +102,9 @@ impl OpClient for Store {
         let is_old = pick.index == self.settings.afflicted && stored.is_some_and(|it| now.since(it.1) > OLD_AFTER);
         let reply = match (request.call, self.settings.old_keys) {
             (RegisterCall::Read, OldKeys::Forgotten) if is_old => RegisterReply::Value(None),
+            (RegisterCall::Read, OldKeys::ForgottenLocally) if is_old && request.mode == ReadMode::Local => {
+                RegisterReply::Value(None)
+            }
             (RegisterCall::Read, OldKeys::Refused) if is_old => {
                 return AttemptResult::failed(CallFailure::refused("not loaded"));
             }
@@ -107,7 +122,7 @@ impl OpClient for Store {
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
         let pick = self.balancer.pick(route).unwrap();
         self.clock.sleep(Duration::from_millis(1)).await;
-        if self.settings.is_read_only && pick.index == self.settings.afflicted {
+        if self.refuses(pick.index) {
             return AttemptResult::failed(CallFailure::refused("read-only"));
         }
         let mut logs = lock(&self.logs);
@@ -142,7 +157,7 @@ impl OpClient for Store {
             _ if node != self.settings.afflicted => {}
             // A replica that lags has lost nothing.
             OldKeys::Kept => items.retain(|it| age(it) > OLD_AFTER),
-            OldKeys::Forgotten => items.retain(|it| age(it) <= OLD_AFTER),
+            OldKeys::Forgotten | OldKeys::ForgottenLocally => items.retain(|it| age(it) <= OLD_AFTER),
             OldKeys::Reversed => items.reverse(),
             OldKeys::Repeated => items.extend_from_within(..1),
             OldKeys::MixedWithOtherLogs => items = lock(&self.logs).values().flatten().cloned().collect(),
@@ -232,5 +247,35 @@ async fn replica_without_its_old_keys_never_passes() {
         let mut findings = outcome.results.as_ref().unwrap().findings.iter();
         let verdict = findings.find(|it| it.name == check).unwrap().verdict;
         assert_eq!(verdict == Verdict::Fail, expected_exit == 7, "{system}");
+    }
+}
+
+#[tokio::test]
+async fn final_reads_reach_a_former_primary_and_the_local_copy() {
+    let (put, local) = (
+        json!({ "keys": 2 }),
+        json!({ "keys": 1, "operations_per_key": 15, "reads": "local" }),
+    );
+    for (class, settings, old_keys, expected_exit) in [
+        ("put", &put, OldKeys::Kept, 0),
+        ("put", &put, OldKeys::Forgotten, 7),
+        ("put", &put, OldKeys::Refused, 0),
+        ("register", &local, OldKeys::Kept, 0),
+        ("register", &local, OldKeys::ForgottenLocally, 7),
+    ] {
+        let system = json!({
+            "kind": "known_registers", "nodes": 3, "copies": 3, "afflicted": 0, "old_keys": old_keys,
+            "is_read_only": false, "is_demoted": class == "put",
+        });
+        let scenario = json!({
+            "version": 2, "name": "registers", "description": "Registers.", "seed": 1, "system": system,
+            "load": [{ class: settings, "rate": "60/s" }], "expect": { "standby_nodes": ["n1"] },
+            "steady_state": { "for": "4s", "timeout": "9s", "require": [format!("{class}.success >= 99%")] },
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let outcome = run_scenario(scenario.to_string(), dir.path()).await;
+        assert_eq!(outcome.exit_code, expected_exit, "{system}: {:?}", outcome.reasons);
+        let is_unchecked = outcome.summary.contains("the copy on n1 was not checked");
+        assert_eq!(is_unchecked, old_keys == OldKeys::Refused, "{system}");
     }
 }

@@ -32,6 +32,7 @@ use firedrill::{
         payload,
     },
 };
+use firedrill_core::plan::Guarantee;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use schemars::JsonSchema;
@@ -124,11 +125,23 @@ enum Bug {
     RefusesLoginsForPausedConsumer,
     /// After a crash, this node cannot be read.
     RefusesReads(usize),
+    /// After a crash, this node delivers each message that it accepts twice.
+    DuplicatesAfterCrash(usize),
+    /// After a crash, this node also delivers each message that it accepts to one more user.
+    LeaksAfterCrash(usize),
+    /// After a crash, this node names the wrong sender.
+    MisnamesAfterCrash(usize),
+    /// After the load, later messages of the same sender overtake one message through this node.
+    ReordersAfterLoad(usize),
+    /// After a crash, this node's own copy lacks the messages that the node accepts.
+    KeepsNoOwnMessages(usize),
+    /// After a crash, this node delivers nothing to the last user whose first node it is.
+    ForgetsOneUser(usize),
     /// No message is ever stored.
     StoresNothing,
     /// Once a crashed node has returned, the messages for one member of each consumer group vanish.
     DropsOneMemberAfterCrash,
-    /// A tenth of the messages is dropped at random, and the first member of each consumer group gets all the others.
+    /// A tenth of the messages is dropped, and the first member of each consumer group gets all the others.
     IsLossyWithIdleMembers,
 }
 
@@ -170,6 +183,17 @@ struct Settings {
     needs: Option<String>,
 }
 
+impl Settings {
+    fn guarantee(&self) -> Guarantee {
+        Guarantee {
+            allows_loss: self.allows_loss,
+            allows_duplicates: false,
+            order: serde_json::from_value(self.order.as_str().into()).unwrap(),
+            atomic_fan_out: self.features.claims_atomic_fan_out,
+        }
+    }
+}
+
 type Key = (String, u32);
 type Message = (String, Vec<u8>);
 
@@ -209,6 +233,8 @@ struct State {
     erased: u64,
     /// The length of each inbox's history at the crash.
     stored_at_crash: BTreeMap<String, usize>,
+    /// The number of the load's sends that were not refused.
+    accepted: u64,
     /// Counts the sends for [`Bug::DropsSome`].
     sent_after_crash: u64,
     /// The load's sends since [`State::refuses_next`] last refused one.
@@ -219,6 +245,13 @@ struct State {
     refused_messages: BTreeMap<String, Vec<Vec<u8>>>,
     /// How often each inbox has been read without naming a node.
     reads: BTreeMap<String, u32>,
+    /// The markers that the node of [`Bug::KeepsNoOwnMessages`] has accepted.
+    own_markers: BTreeSet<Option<u64>>,
+    /// The node of each user's first login.
+    homes: BTreeMap<usize, usize>,
+    sent_to_users_after_load: bool,
+    /// When [`Bug::ReordersAfterLoad`] held its message back.
+    held_back_ms: Option<f64>,
     /// The inboxes that the load has written to.
     used: BTreeSet<String>,
     /// The logins that a passive node refused, by user.
@@ -305,7 +338,8 @@ impl Broker {
         };
         for (sender, body) in mailbox.queue.drain(..) {
             // Both ways to name the sender are used.
-            let sender = connection.is_multiple_of(2).then_some(sender.as_str());
+            let is_named = connection.is_multiple_of(2) || matches!(self.settings.bug, Bug::MisnamesAfterCrash(_));
+            let sender = is_named.then_some(sender.as_str());
             if let Err(objection) = self.sink.wait()(connection, ConnectionEvent::Message { body: &body, sender }) {
                 self.objection.get_or_init(|| objection);
             }
@@ -371,6 +405,7 @@ impl SessionClient for Broker {
         state
             .logins
             .push((number(&session.user), self.clock.now().as_millis_f64()));
+        state.homes.entry(number(&session.user)).or_insert(node);
         let mailbox = state
             .mailboxes
             .entry((session.user.clone(), session.device))
@@ -450,7 +485,14 @@ impl SessionClient for Broker {
             && ((self.has(Bug::DropsSome(from)) && state.sent_after_crash.is_multiple_of(10))
                 || (self.has(Bug::DropsLarge(from)) && put.body.len() > 100));
         let rng = state.rng.get_or_insert_with(|| ChaCha8Rng::seed_from_u64(0));
-        let is_unlucky = self.has(Bug::IsLossyWithIdleMembers) && rng.random_ratio(1, 10);
+        // Several random losses in a row would be a real outage of the load, so its losses are evenly spaced.
+        state.accepted += u64::from(is_load);
+        let is_tenth = if is_load {
+            state.accepted.is_multiple_of(10)
+        } else {
+            rng.random_ratio(1, 10)
+        };
+        let is_unlucky = self.has(Bug::IsLossyWithIdleMembers) && is_tenth;
         let member = rng.random_range(1..=if self.has(Bug::IsLossyWithIdleMembers) { 1 } else { 3 });
         if !(fails || self.has(Bug::StoresNothing) || (has_crashed && self.has(Bug::StopsStoring(from)))) {
             state
@@ -459,12 +501,44 @@ impl SessionClient for Broker {
                 .or_default()
                 .push(put.body.to_vec());
         }
+        if has_returned && self.has(Bug::KeepsNoOwnMessages(from)) {
+            state.own_markers.insert(Some(put.item));
+        }
+        let is_recipient = |user: &usize| state.used.contains(&format!("u{user}"));
+        let last_user_of = |node| {
+            state
+                .homes
+                .iter()
+                .rfind(|it| *it.1 == node && is_recipient(it.0))
+                .map(|it| *it.0)
+        };
+        let forgotten = (0..NODES).find(|node| has_returned && self.has(Bug::ForgetsOneUser(*node)));
+        let forgotten = forgotten.and_then(|node| Some((last_user_of(node)?, node)));
+        // Only the monitors' inboxes get several markers from one sender.
+        let is_held_back = self.has(Bug::ReordersAfterLoad(from))
+            && !state.used.contains(&put.log)
+            && state.has_crashed
+            && state.sent_to_users_after_load
+            && state.held_back_ms.is_none();
+        state.sent_to_users_after_load |= !is_load && state.used.contains(&put.log);
+        if is_held_back {
+            state.held_back_ms = Some(now_ms);
+        }
+        let overtakes = self.has(Bug::Reorders) || state.held_back_ms.is_some_and(|at| now_ms > at + 1.5);
+        let is_doubled =
+            (is_sampled && self.has(Bug::Duplicates)) || (has_returned && self.has(Bug::DuplicatesAfterCrash(from)));
+        let leaks = (is_sampled && self.has(Bug::Leaks)) || (has_returned && self.has(Bug::LeaksAfterCrash(from)));
+        let named = if has_returned && self.has(Bug::MisnamesAfterCrash(from)) {
+            VICTIM
+        } else {
+            &sender
+        };
         let mut is_first = true;
         for ((user, device), mailbox) in &mut state.mailboxes {
             if mailbox.is_member && *device != member && !self.has(Bug::IgnoresGroups) {
                 continue;
             }
-            if mailbox.inbox != put.log && !(self.has(Bug::Leaks) && is_sampled && user == VICTIM) {
+            if mailbox.inbox != put.log && !(leaks && user == VICTIM) {
                 continue;
             }
             if fails && !std::mem::take(&mut is_first) {
@@ -478,6 +552,7 @@ impl SessionClient for Broker {
                 Some((_, to)) if has_crashed && self.has(Bug::LosesDirection([from, to])) => true,
                 Some((_, to)) if has_crashed && is_topic && self.has(Bug::LosesTopics(to)) => true,
                 Some((_, to)) if has_crashed && is_used_inbox && self.has(Bug::LosesInboxes(to)) => true,
+                Some((_, to)) if forgotten == Some((number(user), to)) => true,
                 _ if self.has(Bug::StarvesOne) && user == VICTIM => true,
                 _ if self.has(Bug::DropsOneMember) && *device == 3 => true,
                 Some((_, to)) => to != from && (self.has(Bug::DropsAcrossNodes) || (is_apart && to.min(from) == 0)),
@@ -486,19 +561,20 @@ impl SessionClient for Broker {
                 }
                 None => self.has(Bug::ForgetsOffline),
             };
-            let message = (sender.clone(), put.body.to_vec());
+            let message = (named.to_owned(), put.body.to_vec());
             if is_dropped {
                 state.dropped += u64::from(is_load);
             } else if (has_slow_consumer && self.has(Bug::WaitsForSlowConsumer))
                 || (is_down && self.has(Bug::WaitsForCrashedNode))
+                || is_held_back
                 || (is_sampled
                     && (self.has(Bug::HoldsUntilLogin) || self.has(Bug::Trickles) || self.has(Bug::Reorders)))
             {
                 mailbox.held.push(message);
             } else {
-                let copies = 1 + usize::from(is_sampled && self.has(Bug::Duplicates));
+                let copies = 1 + usize::from(is_doubled);
                 mailbox.queue.extend(vec![message; copies]);
-                let is_overtaken = |it: &mut Message| self.has(Bug::Reorders) && it.0 == sender;
+                let is_overtaken = |it: &mut Message| overtakes && it.0 == sender;
                 mailbox.queue.extend(mailbox.held.extract_if(.., is_overtaken));
                 self.flush(mailbox);
             }
@@ -524,8 +600,8 @@ impl SessionClient for Broker {
         }
     }
 
-    fn has_atomic_fan_out(&self) -> bool {
-        self.settings.features.claims_atomic_fan_out
+    fn guarantee(&self) -> Guarantee {
+        self.settings.guarantee()
     }
 
     fn has_subscription_leaders(&self) -> bool {
@@ -544,15 +620,15 @@ impl SessionClient for Broker {
             .or_default();
         let lags = (self.has(Bug::LagsAtFirstRead) && reads == 0)
             || (self.has(Bug::ForgetsAtEveryThirdRead) && reads.is_multiple_of(3));
-        Ok(self.stored(
+        let mut items = self.stored(
             inbox,
             lags || matches!(self.settings.bug, Bug::ReturnsEmptyAndIsAsked(_)),
             false,
-        ))
-    }
-
-    fn allows_loss(&self) -> bool {
-        self.settings.allows_loss
+        );
+        if lags && self.settings.order == "any" {
+            items.reverse();
+        }
+        Ok(items)
     }
 }
 
@@ -592,6 +668,9 @@ impl OpClient for Client {
         let mut items = self
             .0
             .stored(inbox, has_forgotten, self.0.has(Bug::StoresRefused(node)));
+        if self.0.has(Bug::KeepsNoOwnMessages(node)) {
+            items.retain(|it| !lock(&self.0.state).own_markers.contains(&it.item));
+        }
         if self.0.has(Bug::ReturnsReversed(node)) {
             items.reverse();
         }
@@ -608,10 +687,7 @@ impl SystemSettings for Settings {
 
     fn plan(&self, _: &str, _: &SystemEntry, _: &Systems<'_>) -> serde_json::Result<Value> {
         let mut plan = serde_json::to_value(self)?;
-        let guarantee = json!({ "allows_loss": self.allows_loss, "allows_duplicates": false, "order": self.order,
-            "atomic_fan_out": self.features.claims_atomic_fan_out,
-        });
-        plan["driver"] = json!({ "guarantee": guarantee });
+        plan["driver"] = json!({ "guarantee": self.guarantee() });
         Ok(plan)
     }
 

@@ -369,6 +369,18 @@ impl Driver {
         unused_features(&self.features, classes)
     }
 
+    /// Returns whether it can read a log back.
+    #[must_use]
+    pub const fn reads(&self) -> bool {
+        self.features.reads
+    }
+
+    /// Returns whether it has a consumer.
+    #[must_use]
+    pub const fn consumes(&self) -> bool {
+        self.features.consumes
+    }
+
     /// Returns the number of replica groups. The status of each takes a call.
     #[must_use]
     pub fn shards(&self) -> u32 {

@@ -161,12 +161,8 @@ impl SessionClient for Sessions {
             .await;
     }
 
-    fn allows_loss(&self) -> bool {
-        self.settings.guarantee.allows_loss
-    }
-
-    fn has_atomic_fan_out(&self) -> bool {
-        self.settings.guarantee.atomic_fan_out
+    fn guarantee(&self) -> firedrill_core::plan::Guarantee {
+        self.settings.guarantee
     }
 
     fn reads(&self) -> bool {

@@ -84,7 +84,7 @@ struct Shared {
     /// Set if puts are consumed.
     deliveries: Option<Arc<Deliveries>>,
     /// The registers that await their final read.
-    register_keys: Mutex<Vec<String>>,
+    register_keys: Mutex<Vec<registers::FinalRead>>,
     /// Whether a read of a log has completed during the load.
     has_read: AtomicBool,
     /// The number of puts so far, which bounds the length of a log.
@@ -386,15 +386,13 @@ async fn read_back(shared: Arc<Shared>) -> ReadBackSummary {
         let (shared, replicas) = (Arc::clone(&shared), Arc::clone(&replicas));
         async move {
             let mut read = shared.read(log.clone()).await;
-            replicas
-                .compare(
-                    &mut read,
-                    || shared.read_items(&log),
-                    &log,
-                    timeout,
-                    |it| !shared.is_canary(it),
-                )
-                .await;
+            let copies = read_back::Log {
+                address: &log,
+                timeout,
+                is_load: &|it| !shared.is_canary(it),
+                markers: std::collections::BTreeSet::new(),
+            };
+            replicas.compare(&mut read, || shared.read_items(&log), &copies).await;
             read
         }
     };

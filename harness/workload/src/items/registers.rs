@@ -65,7 +65,10 @@ impl Registers {
                 operations_left: self.settings.operations_per_key.max(1),
                 values: [None; 2],
             };
-            lock(&shared.register_keys).push(key.name.clone());
+            let mut final_reads = lock(&shared.register_keys);
+            final_reads.push((key.name.clone(), ReadMode::Linearizable));
+            // A node may pass linearizable reads on, and so hide what its own copy lacks.
+            final_reads.extend((self.settings.reads == ReadMode::Local).then(|| (key.name.clone(), ReadMode::Local)));
         }
         key.operations_left -= 1;
         let (call, should_write) = match (self.rng.random_range(0..12), key.values) {
@@ -85,25 +88,44 @@ impl Registers {
     }
 }
 
-/// A node, by its index and name. `None` lets the client choose.
-type Node = Option<(usize, String)>;
+/// A key, and how to read it.
+pub(super) type FinalRead = (String, ReadMode);
 
-/// Reads every key that was used, through each serving node. A replica may have lost keys that the load no longer uses.
+#[derive(Clone)]
+struct Node {
+    index: usize,
+    name: String,
+    /// Otherwise it is a standby or down, and need not answer.
+    is_serving: bool,
+}
+
+/// Reads every key that was used, through each node. A replica may have lost keys that the load no longer uses.
 pub(super) async fn read_all(shared: &Arc<Shared>) {
     let keys = std::mem::take(&mut *lock(&shared.register_keys));
-    let mut nodes: Vec<Node> = Vec::new();
+    let mut nodes = Vec::new();
     if let Some(balancer) = shared.client.balancer() {
         let (serving, all) = (balancer.serving(), balancer.names().iter().cloned().enumerate());
-        nodes.extend(all.filter(|(_, name)| serving.contains(name)).map(Some));
+        let members = all.filter(|(index, _)| !balancer.health(*index).is_absent);
+        nodes.extend(members.map(|(index, name)| {
+            Some(Node {
+                index,
+                is_serving: serving.contains(&name),
+                name,
+            })
+        }));
     }
-    if nodes.is_empty() {
+    if !nodes.iter().flatten().any(|it| it.is_serving) {
+        // The client chooses.
         nodes.push(None);
     }
     let mut readers = JoinSet::new();
     for node in nodes {
-        let keys = Arc::new(Mutex::new(keys.clone()));
-        for _ in 0..READ_CONCURRENCY {
-            readers.spawn(read_keys(Arc::clone(shared), Arc::clone(&keys), node.clone()));
+        for mode in [ReadMode::Linearizable, ReadMode::Local] {
+            let of_mode = keys.iter().filter(|it| it.1 == mode).cloned();
+            let keys = Arc::new(Mutex::new(Vec::from_iter(of_mode)));
+            for _ in 0..READ_CONCURRENCY {
+                readers.spawn(read_keys(Arc::clone(shared), Arc::clone(&keys), node.clone()));
+            }
         }
     }
     // The check reports a key without any final read, but not a node that gave none.
@@ -114,24 +136,32 @@ pub(super) async fn read_all(shared: &Arc<Shared>) {
     }
 }
 
-/// Takes and reads keys until none is left or a read fails. Describes the failure, if it was that of a known node.
-async fn read_keys(shared: Arc<Shared>, keys: Arc<Mutex<Vec<String>>>, node: Node) -> Option<String> {
-    let (engine, (index, name)) = (&shared.engine, node.unzip());
+/// Takes and reads keys until none is left or a read fails. Describes the failure, if it was that of a serving node.
+async fn read_keys(shared: Arc<Shared>, keys: Arc<Mutex<Vec<FinalRead>>>, node: Option<Node>) -> Option<String> {
+    let (engine, name) = (&shared.engine, node.as_ref().map(|it| it.name.clone()));
+    let route = node.as_ref().map_or_else(Route::default, |it| Route::pinned(it.index));
     loop {
-        let request = RegisterRequest {
-            key: lock(&keys).pop()?,
-            call: RegisterCall::Read,
-            mode: ReadMode::Linearizable,
-        };
-        let (began, route) = (engine.clock.now(), index.map_or_else(Route::default, Route::pinned));
+        let (key, mode) = lock(&keys).pop()?;
+        let (began, request) = (
+            engine.clock.now(),
+            RegisterRequest {
+                key,
+                call: RegisterCall::Read,
+                mode,
+            },
+        );
         let read = || shared.client.register(&request, &route);
-        let reply = match shared.retry(CALL_TIMEOUT, ErrorCode::Deadline.to_string(), read).await {
-            Ok(reply) => reply,
-            Err(reason) => {
-                return Some(format!(
-                    "the final read of {} through {} failed: {reason}",
-                    request.key, name?
-                ));
+        let reply = if node.as_ref().is_some_and(|it| !it.is_serving) {
+            tokio::time::timeout(CALL_TIMEOUT, read()).await.ok()?.result.ok()?
+        } else {
+            match shared.retry(CALL_TIMEOUT, ErrorCode::Deadline.to_string(), read).await {
+                Ok(reply) => reply,
+                Err(reason) => {
+                    return Some(format!(
+                        "the final read of {} through {} failed: {reason}",
+                        request.key, name?
+                    ));
+                }
             }
         };
         engine.recorder.record(Event::custom(FinalValue {

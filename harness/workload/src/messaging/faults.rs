@@ -112,10 +112,23 @@ impl ClientFaults {
     /// Confirms that the device has paused, and waits until it may resume.
     pub async fn stay_paused(&mut self) {
         self.engine.control.pause().acknowledged(false, true);
-        let mut is_paused = true;
+        let (mut is_paused, mut has_deferred) = (true, false);
         while is_paused {
-            is_paused = self.pause.changed().await.is_ok() && self.is_paused();
-            self.engine.control.pause().acknowledged(true, is_paused);
+            tokio::select! {
+                biased;
+                changed = self.pause.changed() => {
+                    is_paused = changed.is_ok() && self.is_paused();
+                    self.engine.control.pause().acknowledged(true, is_paused);
+                }
+                // The other fault must not wait for this device, and takes hold of it afterwards.
+                Ok(()) = self.disconnect.changed() => {
+                    has_deferred = true;
+                    self.engine.control.disconnect().acknowledged(false, false);
+                }
+            }
+        }
+        if has_deferred {
+            self.disconnect.mark_changed();
         }
     }
 
@@ -147,6 +160,7 @@ impl ClientFaults {
         let engine = Arc::clone(&self.engine);
         let (control, mut until) = (engine.control.disconnect(), self.disconnected_until());
         control.acknowledged(false, until.is_some());
+        let mut has_deferred = false;
         while let Some(end) = until {
             let timer = async {
                 match end {
@@ -160,8 +174,15 @@ impl ClientFaults {
                     until = self.disconnected_until().filter(|_| changed.is_ok());
                     control.acknowledged(true, until.is_some());
                 }
-                () = timer => return control.reconnected(),
+                Ok(()) = self.pause.changed() => {
+                    has_deferred = true;
+                    engine.control.pause().acknowledged(false, false);
+                }
+                () = timer => { control.reconnected(); break; }
             }
+        }
+        if has_deferred {
+            self.pause.mark_changed();
         }
     }
 }

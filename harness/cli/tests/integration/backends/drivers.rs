@@ -100,6 +100,15 @@ pub(super) fn validate_and_run_refuse_what_the_driver_lacks() {
         4,
         &["`reports_status`"],
     );
+    let budget = json!({ "expect": { "slo": ["deliver.p99 < 1s"] } });
+    let without_consumer = scenario("no-consumer", json!([]));
+    assert_output(&validate(&without_consumer), 0, &["ok "]);
+    assert_output(&validate(&without_consumer.with(budget)), 4, &["`consumes`"]);
+    assert_output(
+        &validate(&scenario("queue,no-consumer", json!([]))),
+        4,
+        &["`lost-acked`"],
+    );
     let groups = json!({ "users": 4, "devices": 2, "topics": 1, "consumer_groups": true });
     for (scenario, feature) in [
         (scenario("no-status", kill), "`reports_status`"),

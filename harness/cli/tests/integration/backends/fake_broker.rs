@@ -241,7 +241,7 @@ impl Driver for Broker {
             credentials: self.has("leaks"),
             routes: self.has("routes"),
             shards: self.has("sharded"),
-            consumes: true,
+            consumes: !self.has("no-consumer"),
             // Only for loads that are refused before they use these two.
             sessions: self.has("announces-more"),
             registers: self.has("announces-more"),

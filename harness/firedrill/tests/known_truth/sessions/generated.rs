@@ -6,7 +6,7 @@ use super::*;
 
 const SEEDS_PER_KIND: u64 = 4;
 /// Each kind of run is one fault, and one bug that it brings out or none.
-const KINDS: u64 = 45;
+const KINDS: u64 = 52;
 const TIMEOUT_MS: f64 = 500.0;
 
 /// What must follow from a run's bug.
@@ -278,7 +278,7 @@ impl Script {
                 (Bug::StoresRefused(node), Violates("node-recovery"))
             }
             42 => {
-                script.features.read = Read::Replicas;
+                (script.features.read, script.order) = (Read::Replicas, ["total", "any"][(seed / KINDS % 2) as usize]);
                 (Bug::LagsAtFirstRead, Passes)
             }
             43 => {
@@ -292,6 +292,27 @@ impl Script {
                 (script.later_step, script.later_at_s) = (Some("disconnect: { share: 0.5 }, heal_after: 2s"), 2);
                 (Bug::RefusesLoginsForPausedConsumer, Passes)
             }
+            45 => (Bug::DuplicatesAfterCrash(node), Violates("node-recovery")),
+            46 => (Bug::LeaksAfterCrash(node), Violates("node-recovery")),
+            47 => (Bug::MisnamesAfterCrash(node), Violates("node-recovery")),
+            48 => {
+                script.allows_loss = false;
+                (Bug::ReordersAfterLoad(node), Violates("node-recovery"))
+            }
+            49 => {
+                script.features.read = Read::Replicas;
+                (Bug::KeepsNoOwnMessages(node), Violates("node-recovery"))
+            }
+            50 => {
+                (script.devices, script.topics) = (1, 0);
+                (Bug::ForgetsOneUser(node), Violates("node-recovery"))
+            }
+            51 => {
+                // Messages are already late when their recipients pause.
+                (script.devices, script.topics) = (1, 0);
+                (script.later_step, script.later_at_s) = (Some("pause_clients: { share: 0.5 }, heal_after: 12s"), 3);
+                (Bug::WaitsForCrashedNode, Passes)
+            }
             kind => {
                 (script.topics, script.allows_loss) = (script.topics.max(2), false);
                 script.features.claims_atomic_fan_out = kind == 12;
@@ -302,6 +323,10 @@ impl Script {
             }
         };
         script
+    }
+
+    fn crashes_during_pause(&self) -> bool {
+        self.later_step == Some(CRASH) && self.later_at_s == 2
     }
 
     async fn run(&self) -> (RunOutcome, Arc<Broker>) {
@@ -342,19 +367,23 @@ impl Script {
             .unwrap_or_default();
         // A rate of random loss takes longer to estimate.
         let (success, steady) = match self.bug {
-            Bug::IsLossyWithIdleMembers => (50, 20),
+            Bug::IsLossyWithIdleMembers => (70, 20),
             Bug::RefusesSome | Bug::RefusesSomeAndForSlowConsumer | Bug::StoresRefused(_) => {
                 loads[0]["retry"] = json!({ "attempts": 1 });
                 (70, 5)
             }
             _ => (99, 2),
         };
+        let during_crash = match self.crashes_during_pause() {
+            true => ", 'send[system:main,fault:2-crash].disconnects < 10000'",
+            false => "",
+        };
         let yaml = format!(
             "version: 2\nname: sessions\ndescription: Sessions.\nseed: {}\nsystems: {systems}\nload: {}\n\
              steady_state: {{ for: {steady}s, timeout: 30s, require: ['send.success >= {success}%', 'deliver.success >= {success}%'] }}\n\
              steps: [{{ at: 1s, system: main, {} }}, {later}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
              expect: {{ bystander_loss_percent: {bystander_loss}, slo: ['send[system:main].disconnects < 10000', 'deliver[system:main].lost < 10000', \
-             'send[system:main].lost {}'] }}\n",
+             'send[system:main].lost {}'{during_crash}] }}\n",
             self.seed,
             json!(loads),
             self.step,
@@ -402,6 +431,11 @@ async fn check(seed: u64) -> bool {
         "disconnects of {what}"
     );
 
+    if script.crashes_during_pause() {
+        // The paused sessions notice the crash only after its heal.
+        assert_eq!(results.budgets[3].actual.high(), Some(closed as f64), "{what}");
+    }
+
     let (loss, is_read) = (results.data_loss, script.features.read != Read::Missing);
     assert_eq!(
         loss.delivery_only,
@@ -431,7 +465,17 @@ async fn check(seed: u64) -> bool {
             assert!(error.abs() < 300.0, "{name} is off by {error} ms in {what}");
         }
     }
+    if script.bug == Bug::WaitsForCrashedNode && script.later_step.is_some() {
+        let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
+        assert!(
+            row.worst_gap_ms.value() < Some(f64::from(script.lasts_ms) + 300.0),
+            "{:?} of {what}",
+            row.worst_gap_ms
+        );
+    }
     if script.bug == Bug::RefusesLoginsForPausedConsumer {
+        // The second step does not wait for the sessions that the first holds.
+        assert!(outcome.summary.contains("for 2.00 s"), "{} of {what}", outcome.summary);
         // They are released at 4 s, and cannot log in until 16 s.
         let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
         assert!(

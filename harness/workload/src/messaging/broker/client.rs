@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use firedrill_core::history::ReadItem;
+use firedrill_core::{history::ReadItem, plan::Guarantee};
 
 use crate::client::{CallFailure, Put, SUBSCRIBE_TIMEOUT};
 
@@ -75,13 +75,8 @@ pub trait SessionClient: Send + Sync {
     /// Stops or resumes reading and acknowledging.
     async fn set_paused(&self, connection: u64, is_paused: bool);
 
-    /// Returns whether the system may lose messages, so that waiting for all of them is pointless.
-    fn allows_loss(&self) -> bool;
-
-    /// Returns whether a message that reached one session must reach all its recipients, even without an acknowledgement.
-    fn has_atomic_fan_out(&self) -> bool {
-        false
-    }
+    /// Returns what the system promises. If it may lose messages, the workload does not wait for all of them.
+    fn guarantee(&self) -> Guarantee;
 
     /// Returns whether each subscription has a leader of its own, which no status reports.
     fn has_subscription_leaders(&self) -> bool {

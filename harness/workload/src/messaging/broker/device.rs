@@ -122,6 +122,7 @@ impl Shared {
             ConnectionEvent::Message { body, sender } => match payload::decode(body) {
                 Some(id) if id >= markers::FIRST => {
                     state.markers_received.fetch_add(1, Ordering::Relaxed);
+                    lock(&self.markers.integrity).arrived(self, id, connection, sender);
                     let recipient = self.population.members[slot].group.start;
                     self.markers.arrived(id, recipient, self.engine.clock.now());
                 }
@@ -138,7 +139,7 @@ impl Shared {
         let ((slot, attempt), at) = (split(connection), self.engine.clock.now());
         let (member, session) = (&self.population.members[slot], session_number(slot));
         self.last_delivery.store(at.0, Ordering::Relaxed);
-        if let Some(item) = item.filter(|_| self.sessions.has_atomic_fan_out()) {
+        if let Some(item) = item.filter(|_| self.sessions.guarantee().atomic_fan_out) {
             self.traffic.deliveries().acknowledged(item, at, self.timeout);
         }
         let author = match sender {
@@ -168,7 +169,7 @@ impl Shared {
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "each half has 32 bits")]
-const fn split(connection: u64) -> (usize, u32) {
+pub(super) const fn split(connection: u64) -> (usize, u32) {
     ((connection >> 32) as usize, connection as u32)
 }
 

@@ -16,7 +16,11 @@ use firedrill_core::{
 };
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{NOT_CONNECTED, POLL_INTERVAL, Shared, session_number};
+use super::{
+    NOT_CONNECTED, POLL_INTERVAL, Shared,
+    integrity::{Integrity, Marker},
+    session_number,
+};
 use crate::{Route, client::Put, payload};
 
 /// The lowest ID of a marker. No operation has such an ID.
@@ -46,18 +50,7 @@ pub(super) struct Markers {
     last_arrival: AtomicU64,
     /// By the marker's ID.
     waiting: Mutex<BTreeMap<u64, Weak<Unreached>>>,
-    /// The markers of the final checks that the system has acknowledged.
-    pub(super) acknowledged: Mutex<Vec<Acknowledged>>,
-}
-
-/// A marker that the system must have stored.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Acknowledged {
-    pub(super) id: u64,
-    pub(super) inbox: usize,
-    /// The sender's slot and node.
-    pub(super) sender: usize,
-    pub(super) node: Option<usize>,
+    pub(super) integrity: Mutex<Integrity>,
 }
 
 impl Markers {
@@ -176,17 +169,23 @@ impl Path {
             log: population.inboxes[inbox].address.clone(),
             body: payload::encode_from(population.members[self.sender].user, item, size),
         };
-        let sent = shared.sessions.send(link.connection, &marker, shared.timeout).await;
-        sent.map_err(|failure| failure.reason)?;
-        if self.is_final {
-            let (id, sender, node) = (item, self.sender, link.node);
-            lock(&shared.markers.acknowledged).push(Acknowledged {
-                id,
-                inbox,
-                sender,
-                node,
-            });
-        }
+        let (id, sender, node, sent) = (item, self.sender, link.node, shared.engine.clock.now());
+        let remember = |acknowledged| {
+            if self.is_final {
+                lock(&shared.markers.integrity).insert(Marker {
+                    id,
+                    inbox,
+                    sender,
+                    node,
+                    sent,
+                    acknowledged,
+                });
+            }
+        };
+        remember(None);
+        let result = shared.sessions.send(link.connection, &marker, shared.timeout).await;
+        result.map_err(|failure| failure.reason)?;
+        remember(Some(shared.engine.clock.now()));
         Ok(())
     }
 }
@@ -360,7 +359,7 @@ pub(super) async fn monitor(shared: Arc<Shared>, node: usize) {
                     login_due = sent.plus(LOGIN_INTERVAL);
                 }
             }
-            copies = if error.is_some() && shared.sessions.allows_loss() {
+            copies = if error.is_some() && shared.sessions.guarantee().allows_loss {
                 LOSSY_HEALTH_MARKERS
             } else {
                 1

@@ -2,6 +2,7 @@
 
 mod client;
 mod device;
+mod integrity;
 mod markers;
 mod paths;
 mod population;
@@ -39,7 +40,7 @@ use crate::{
 
 /// The error of a send while its session has no connection.
 const NOT_CONNECTED: &str = "not connected";
-/// Concurrent logins before the load. Later ones are not limited, so a storm is real.
+/// Concurrent logins before and after the load. Those during the load are not limited, so a storm is real.
 const FIRST_LOGINS_MAX: usize = 64;
 
 /// The [`Service`] for `send` loads on a [`SessionClient`].
@@ -284,7 +285,7 @@ impl Service for Broker {
             if shared.users().iter().all(|it| it.link().is_some()) {
                 if shared.traffic.pending() == 0 || quiet_until.is_some_and(|end| now >= end) {
                     return true;
-                } else if shared.sessions.allows_loss() && self.flushed.is_none() && self.flush.is_empty() {
+                } else if shared.sessions.guarantee().allows_loss && self.flushed.is_none() && self.flush.is_empty() {
                     let flush = markers::flush(Arc::clone(shared));
                     self.flush.spawn_on(flush, executors.devices.handle());
                 }
@@ -307,6 +308,7 @@ impl Service for Broker {
             markers::confirm_losses(Arc::clone(&shared)).await;
             paths::check_nodes(&shared).await;
             paths::check_offline_delivery(&shared).await;
+            integrity::record(&shared);
         };
         executors.devices.run(gather).await
     }

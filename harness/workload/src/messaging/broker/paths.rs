@@ -16,14 +16,14 @@ use firedrill_core::{
 use rand::seq::SliceRandom as _;
 
 use super::{
-    POLL_INTERVAL, Shared,
+    FIRST_LOGINS_MAX, POLL_INTERVAL, Shared,
     markers::{self, Limits, Path},
     population::Inbox,
 };
 
 /// Beyond this many paths of one kind, a random sample is checked.
 const PATHS_MAX: usize = 5000;
-const BROKEN_LISTED_MAX: usize = 1000;
+pub(super) const BROKEN_LISTED_MAX: usize = 1000;
 /// Few markers are in flight, so that the check does not overload a slow system.
 const IN_FLIGHT_MAX: usize = 32;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(180);
@@ -53,10 +53,9 @@ const OFFLINE_ROUNDS_MAX: usize = 8;
 pub(super) async fn check_sessions(shared: &Arc<Shared>) {
     let is_connected = |slot: &usize| shared.states[*slot].link().is_some();
     // The drain reports the sessions that are not connected.
-    let senders_per_topic = (DELIVERIES_MAX / shared.users().len()).max(1);
     let paths_to = |inbox: &Inbox| {
         let recipients: BTreeSet<usize> = inbox.subscribers.iter().copied().filter(is_connected).collect();
-        let most = if inbox.is_topic { senders_per_topic } else { 1 };
+        let most = if inbox.is_topic { senders_per_topic(shared) } else { 1 };
         let mut senders = BTreeSet::from_iter(inbox.senders.iter().copied().filter(is_connected).take(most));
         senders.extend(recipients.first().filter(|_| senders.is_empty()));
         let senders = senders.into_iter().filter(|_| !recipients.is_empty());
@@ -79,7 +78,7 @@ pub(super) async fn check_group_members(shared: &Arc<Shared>) {
         (!groups.is_empty()).then(|| Path::new(sender, groups))
     };
     let paths = Vec::from_iter(population.used_inboxes().filter_map(|(_, inbox)| path_to(inbox)));
-    if paths.is_empty() || !shared.sessions.allows_loss() {
+    if paths.is_empty() || !shared.sessions.guarantee().allows_loss {
         return;
     }
     let paths = sample(shared, paths, "consumer groups");
@@ -245,6 +244,11 @@ pub(super) async fn check_nodes(shared: &Arc<Shared>) {
         return;
     }
     let mut paths = sample(shared, paths_of_load(shared, &nodes), "paths between nodes");
+    paths.extend(sample(
+        shared,
+        paths_of_displaced(shared, &nodes),
+        "paths of sessions that had left their node",
+    ));
     let planned = paths.len();
     let members = |path: &Path| {
         let recipients = path.recipients().into_iter();
@@ -255,12 +259,16 @@ pub(super) async fn check_nodes(shared: &Arc<Shared>) {
     paths.retain(|path| !members(path).iter().any(|slot| absent.contains(slot)));
     let undecided = planned - paths.len();
     let monitors = nodes.iter().map(|node| shared.population.monitors.start + node);
+    let mut repeated = Vec::new();
     for sender in monitors.clone() {
         let others = monitors.clone().filter(|recipient| *recipient != sender);
         for path in others.map(|recipient| Path::new(sender, [recipient].into())) {
-            paths.extend(repeat(shared, path, MARKERS_PER_NODE.div_ceil(nodes.len() - 1)));
+            repeated.extend((0..).zip(repeat(shared, path, MARKERS_PER_NODE.div_ceil(nodes.len() - 1))));
         }
     }
+    // The pairs take turns, so that later markers of a pair can overtake acknowledged ones if the system reorders.
+    repeated.sort_by_key(|(round, _): &(u32, _)| *round);
+    paths.extend(repeated.into_iter().map(|(_, path)| path));
     check(shared, PathKind::BetweenNodes, paths, undecided).await;
 }
 
@@ -300,20 +308,57 @@ fn paths_of_load(shared: &Shared, nodes: &[usize]) -> Vec<Path> {
     paths
 }
 
+/// Returns whether the session's first node is one of `nodes`, and the session is no longer connected there.
+fn is_displaced(shared: &Shared, nodes: &[usize], slot: usize) -> bool {
+    let home = shared.states[slot].home().filter(|home| nodes.contains(home));
+    home.is_some() && shared.node_of(slot) != home
+}
+
+/// Returns a path to and a path from each session that has left its first node. That node may have forgotten only some users.
+fn paths_of_displaced(shared: &Shared, nodes: &[usize]) -> Vec<Path> {
+    let is_away = |slot: &usize| shared.states[*slot].link().is_some() && is_displaced(shared, nodes, *slot);
+    let (mut paths, mut has_sent) = (Vec::new(), BTreeSet::new());
+    for (_, inbox) in shared.population.used_inboxes() {
+        let mut recipients = BTreeSet::from_iter(inbox.subscribers.iter().copied().filter(is_away));
+        let senders = inbox.senders.iter().copied();
+        let mut senders = Vec::from_iter(senders.filter(|slot| is_away(slot) && has_sent.insert(*slot)));
+        if senders.is_empty() && !recipients.is_empty() {
+            senders.push(inbox.senders[0]);
+        }
+        // A marker to a topic reaches every member, so the same bound applies as in `check_sessions`.
+        if inbox.is_topic && senders.len() > senders_per_topic(shared) {
+            senders.shuffle(&mut shared.engine.streams.stream(&inbox.log));
+            senders.truncate(senders_per_topic(shared));
+            shared.warn(
+                "after the load, a random sample of the topics' members sent a marker through their first node"
+                    .to_owned(),
+            );
+        }
+        recipients.extend(inbox.subscribers.first().filter(|_| recipients.is_empty()));
+        paths.extend(senders.into_iter().map(|sender| Path::new(sender, recipients.clone())));
+    }
+    paths
+}
+
+fn senders_per_topic(shared: &Shared) -> usize {
+    (DELIVERIES_MAX / shared.users().len()).max(1)
+}
+
 /// Makes each of the sessions log in at its first node, if that is one of `nodes`. Returns those that could not.
 async fn send_home(shared: &Shared, nodes: &[usize], mut slots: BTreeSet<usize>) -> BTreeSet<usize> {
-    let is_away = |slot: &usize| {
-        let home = shared.states[*slot].home().filter(|home| nodes.contains(home));
-        home.is_some() && shared.node_of(*slot) != home
-    };
+    let is_away = |slot: &usize| is_displaced(shared, nodes, *slot);
     slots.retain(is_away);
-    for state in slots.iter().map(|slot| &shared.states[*slot]) {
-        *lock(&state.pinned_node) = state.home();
-        if state.link().is_some() {
-            state.log_in_again.notify_one();
+    for batch in Vec::from_iter(slots.iter().copied()).chunks(FIRST_LOGINS_MAX) {
+        for state in batch.iter().map(|slot| &shared.states[*slot]) {
+            *lock(&state.pinned_node) = state.home();
+            if state.link().is_some() {
+                state.log_in_again.notify_one();
+            }
+        }
+        if !wait_until(shared, || !batch.iter().any(is_away)).await {
+            break;
         }
     }
-    wait_until(shared, || !slots.iter().any(is_away)).await;
     slots.retain(is_away);
     slots
 }
@@ -348,7 +393,7 @@ fn for_each_member(shared: &Shared, path: Path) -> Vec<Path> {
 /// Returns `count` paths like `path`, each of which must deliver its first acknowledged marker. If the system may lose
 /// messages, a lost marker shows nothing, so it returns only `path`.
 fn repeat(shared: &Shared, path: Path, count: usize) -> Vec<Path> {
-    if shared.sessions.allows_loss() {
+    if shared.sessions.guarantee().allows_loss {
         return vec![path];
     }
     copies(&path, count)

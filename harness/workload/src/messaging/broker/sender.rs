@@ -110,7 +110,7 @@ async fn send(shared: &Shared, (slot, inbox): (usize, usize), intent: &Intent, m
         let node = shared.node_name(link.node).inspect(|node| route.set_node(node));
         let (sent, recipients) = (engine.clock.now(), shared.population.inboxes[inbox].subscribers.iter());
         let offline = recipients
-            .take_while(|_| !shared.sessions.allows_loss())
+            .take_while(|_| !shared.sessions.guarantee().allows_loss)
             .filter_map(|slot| Some((shared.offline_since(*slot)?, *slot)))
             .min();
         let result = shared.sessions.send(link.connection, message, policy.timeout).await;

@@ -11,14 +11,10 @@ use firedrill_core::{
     history::{BrokenPath, PathKind, ReadBack, ReadItem},
 };
 
-use super::{
-    POLL_INTERVAL, Shared,
-    markers::{self, Acknowledged},
-    paths,
-};
+use super::{POLL_INTERVAL, Shared, integrity::Marker, markers, paths};
 use crate::{
     ReadBackSummary,
-    read_back::{self, ReplicaReader},
+    read_back::{self, Log, ReplicaReader},
 };
 
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,7 +36,7 @@ async fn read(shared: &Shared, inbox: usize) -> Result<Vec<ReadItem>, String> {
 async fn read_with_markers(
     shared: &Shared,
     inbox: usize,
-    expected: &mut Vec<Acknowledged>,
+    expected: &mut Vec<Marker>,
     deadline: Nanos,
 ) -> Result<Vec<ReadItem>, String> {
     loop {
@@ -58,7 +54,7 @@ async fn read_with_markers(
 #[derive(Default)]
 struct MarkerResults {
     stored: usize,
-    missing: Vec<Acknowledged>,
+    missing: Vec<Marker>,
 }
 
 /// Records the results for `count` acknowledged markers.
@@ -86,9 +82,11 @@ fn record_markers(shared: &Shared, count: usize, MarkerResults { stored, missing
 /// Reads and records every inbox that a load writes to. Unless the system may lose messages, the final markers must be there
 /// too. They show a node that no longer stores anything, although its users have left it.
 pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
-    let mut expected = BTreeMap::<usize, Vec<Acknowledged>>::new();
-    for marker in std::mem::take(&mut *lock(&shared.markers.acknowledged)) {
-        if !shared.sessions.allows_loss() && !shared.population.inboxes[marker.inbox].senders.is_empty() {
+    let mut expected = BTreeMap::<usize, Vec<Marker>>::new();
+    let acknowledged = Vec::from_iter(lock(&shared.markers.integrity).acknowledged());
+    let ids = Arc::new(BTreeSet::from_iter(acknowledged.iter().map(|it| it.id)));
+    for marker in acknowledged {
+        if !shared.sessions.guarantee().allows_loss && !shared.population.inboxes[marker.inbox].senders.is_empty() {
             expected.entry(marker.inbox).or_default().push(marker);
         }
     }
@@ -98,7 +96,7 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
     let deadline = shared.engine.clock.now().plus(STORE_TIMEOUT);
     let mut read_inbox = |inbox: usize| {
         let (shared, results, replicas) = (Arc::clone(&shared), Arc::clone(&results), Arc::clone(&replicas));
-        let mut expected = expected.remove(&inbox).unwrap_or_default();
+        let (mut expected, ids) = (expected.remove(&inbox).unwrap_or_default(), Arc::clone(&ids));
         async move {
             let (began, count) = (shared.engine.clock.now(), expected.len());
             let found = read_with_markers(&shared, inbox, &mut expected, deadline).await;
@@ -107,6 +105,8 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
                 results.stored += count - expected.len();
                 results.missing.extend(expected);
             }
+            let stored = found.iter().flatten().filter_map(|it| it.item);
+            let markers = BTreeSet::from_iter(stored.filter(|id| ids.contains(id)));
             let mut result = ReadBack {
                 began,
                 ended: shared.engine.clock.now(),
@@ -117,16 +117,13 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
                 items: found.into_iter().flatten().filter(|it| !is_marker(it)).collect(),
                 changes: Vec::new(),
             };
-            let address = &shared.population.inboxes[inbox].address;
-            replicas
-                .compare(
-                    &mut result,
-                    || read(&shared, inbox),
-                    address,
-                    READ_TIMEOUT,
-                    |it| !is_marker(it),
-                )
-                .await;
+            let log = Log {
+                address: &shared.population.inboxes[inbox].address,
+                timeout: READ_TIMEOUT,
+                is_load: &|it| !is_marker(it),
+                markers,
+            };
+            replicas.compare(&mut result, || read(&shared, inbox), &log).await;
             result
         }
     };
