@@ -265,7 +265,11 @@ fn with_unit(unit: Unit, measurement: Measurement) -> String {
     match unit {
         Unit::Millis => measurement.with_bound(),
         Unit::Ratio => format!("{:.3} ± {:.3} %", value * 100.0, bound * 100.0),
-        Unit::Count => format!("{value} ± {bound}"),
+        Unit::Count => format!(
+            "{} to {}",
+            measurement.low().unwrap_or(value),
+            measurement.high().unwrap_or(value)
+        ),
     }
 }
 
