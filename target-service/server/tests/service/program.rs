@@ -7,6 +7,7 @@ use std::{
     path::Path,
     process::{Child, Command, Output, Stdio},
     sync::Arc,
+    sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
 
@@ -26,8 +27,12 @@ use tokio::sync::watch;
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_target-service");
 
 pub(crate) fn free_address() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    listener.local_addr().unwrap().to_string()
+    // Another test's socket could get an ephemeral port before the service binds it, so these are below that range.
+    static TAKEN: AtomicU32 = AtomicU32::new(0);
+    let first = std::process::id() * 100;
+    let ports = (0..1000).map(|_| 20_000 + (first + TAKEN.fetch_add(1, Ordering::Relaxed)) % 10_000);
+    let mut addresses = ports.map(|port| format!("127.0.0.1:{port}"));
+    addresses.find(|it| TcpListener::bind(it).is_ok()).unwrap()
 }
 
 /// Writes the config of a single-node cluster and returns its path.
