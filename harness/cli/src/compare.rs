@@ -28,8 +28,8 @@ Examples:
 
 B - A is how much longer B takes, and the interval is the confidence interval of that difference. `worse` and `better`
 mean that the difference is statistically significant and exceeds the measurement error. `noise` means that the whole
-interval is too small to matter, and `undecided` that it is not. `inconclusive` means too few runs, and the output states
-how many are needed. This build analyzes all runs again. See docs/recovery-time.md.
+interval is too small to matter, and `undecided` that it is not. `inconclusive` means too few runs or an unresolved reading
+of B, and the output says which. This build analyzes all runs again. See docs/recovery-time.md.
 
 Exit codes:
   7  a run of B violated a check
@@ -172,7 +172,7 @@ fn why_undecided(args: &Args, a: &Readings, b: &Readings, comparison: &report::C
         _ if a.inconclusive > 0 => "not every run of A has a verdict, so its readings may be too high",
         Some(scenario) => return Some(format!("{scenario} does not have each metric on both sides")),
         None if comparison.is_inconclusive() => "there are too few readings; raise --repeat, or choose with --metric",
-        None if comparison.may_be_worse() => "an interval is too wide to rule out a regression; raise --repeat",
+        None if comparison.may_be_worse() => "a wide interval or a slow run may be a regression; raise --repeat",
         None => return None,
     };
     Some(why.to_owned())
@@ -186,6 +186,13 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
         OutageChange::Unknown => Some(Exit::Inconclusive),
         OutageChange::Better | OutageChange::Same => None,
     }));
+    if outages
+        .iter()
+        .all(|it| it.b.verdict == report::OutageVerdict::NotApplicable)
+    {
+        note("inconclusive: no outage applies to B");
+        exits.push(Exit::Inconclusive);
+    }
     let mut read = |dir: &Path, card: &Scorecard| -> Ended<Readings> {
         let runs = card
             .rows
@@ -266,7 +273,7 @@ mod tests {
         base::Nanos,
         history::{
             FILE_NAME,
-            synthetic::{Effect, OutageSpec, Script},
+            synthetic::{Effect, OutageSpec, Script, exprs},
         },
     };
 
@@ -374,6 +381,19 @@ mod tests {
             let exit = verdict(&args, &with(a), &with(b), &comparison).map(|it| it.0);
             assert_eq!(exit, expected, "{metric} {a:?} {b:?}");
         }
+    }
+
+    #[test]
+    fn readings_name_the_budgets_that_a_run_exceeded() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut script = Script {
+            outages: vec![OutageSpec::ms(5000, 7000, Effect::Refuse)],
+            ..Script::default()
+        };
+        script.plan.expect.recovery = exprs(&["send.downtime < 1s", "send.downtime < 9s"]);
+        run_in(&dir.path().join("1"), &script);
+        let exceeded = Vec::from_iter(readings(dir.path()).unwrap().0.exceeded);
+        assert_eq!(exceeded, [("scripted".to_owned(), "send.downtime < 1s".to_owned())]);
     }
 
     #[test]

@@ -25,6 +25,8 @@ pub(crate) const CONFIDENCE_ALL: f64 = 0.95;
 const NEGLIGIBLE_SHARE: f64 = 0.1;
 /// A time is too imprecise for a comparison if its error bound is this many times the difference that does not matter.
 const IMPRECISE_FACTOR: f64 = 4.0;
+/// A run of B is an outlier if it takes this many times as long as the slowest run of A, plus the tolerance.
+const OUTLIER_FACTOR: f64 = 2.0;
 
 /// The verdict for one metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -36,9 +38,9 @@ pub enum Change {
     Better,
     /// The whole interval is within the metric's [tolerance](MetricComparison::tolerance).
     Noise,
-    /// The difference is not significant, but the interval reaches beyond the tolerance.
+    /// The difference is not significant, but the interval reaches beyond the tolerance, or B has an outlier.
     Undecided,
-    /// There are too few runs to decide.
+    /// There are too few runs to decide, or a reading of B is unresolved.
     Inconclusive,
 }
 
@@ -74,6 +76,8 @@ pub struct MetricComparison {
     /// The largest difference that does not matter: both sides' measurement errors or a tenth of A's median, whichever is
     /// larger, and for a time at least 250 ms.
     pub tolerance: f64,
+    /// Whether a run of B took far longer than every run of A. The medians do not show a slow minority.
+    pub has_outlier: bool,
     /// The verdict.
     pub change: Change,
     /// Reason for a verdict that does not follow from the interval; otherwise empty.
@@ -94,7 +98,7 @@ pub struct Comparison {
 }
 
 /// Compares the headline metrics of two sets of runs. If `wanted` is not empty, compares only the metrics it names
-/// (without the unit suffix). The time to impact is compared only if it is wanted, because an earlier impact harms no
+/// (without the unit suffix), and the lost writes if B loses more. The time to impact is compared only if it is wanted, because an earlier impact harms no
 /// client unless another metric is worse too.
 #[must_use]
 pub fn compare(a: &Readings, b: &Readings, wanted: &[String]) -> Comparison {
@@ -117,6 +121,13 @@ pub fn compare(a: &Readings, b: &Readings, wanted: &[String]) -> Comparison {
     #[expect(clippy::cast_precision_loss, reason = "the number of metrics is small")]
     let confidence_each = 1.0 - (1.0 - CONFIDENCE_ALL) / compared.max(1) as f64;
     let mut metrics: Vec<MetricComparison> = keys.into_iter().map(|key| one(a, b, key, confidence_each)).collect();
+    // A loss in B alone needs no statistics, so no choice of metrics may hide it.
+    let losses = b
+        .metrics
+        .keys()
+        .filter(|key| key.metric() == WRITES_LOST && !is_wanted(key));
+    let losses = losses.map(|key| one(a, b, key, confidence_each));
+    metrics.extend(losses.filter(|it| it.change == Change::Worse));
     metrics.sort_by(|x, y| x.key.cmp(&y.key));
     Comparison {
         metrics,
@@ -153,9 +164,16 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
     let worst_runs = in_a.last().zip(in_b.last()).filter(|(a, b)| {
         (a.is_finite() && b.is_infinite()) || (key.metric() == WRITES_LOST && **b > **a * f64::from(LOSS_FACTOR))
     });
+    let is_duration = key.unit() == Unit::Millis && key.metric() != TIME_TO_IMPACT;
+    let slowest_runs = in_a.last().zip(in_b.last());
+    let outlier = slowest_runs.filter(|(a, b)| is_duration && **b > **a * OUTLIER_FACTOR + tolerance);
+    // The run without a reading may have been the worst.
+    let unresolved_in_b = b.count(key, Measurement::Unresolved);
     let change = match found.zip(interval) {
         _ if worst_runs.is_some() => larger,
         Some((shift, interval)) if interval.low > 0.0 && shift.estimate > bound => larger,
+        _ if unresolved_in_b > 0 => Change::Inconclusive,
+        Some(_) if outlier.is_some() => Change::Undecided,
         Some((shift, interval)) if interval.high < 0.0 && -shift.estimate > bound => smaller,
         Some((_, interval)) if interval.high.max(-interval.low) <= tolerance && !is_imprecise => Change::Noise,
         Some(_) => Change::Undecided,
@@ -166,6 +184,7 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         format!("the highest `{}` of one run is {a} in A, and {b} in B", key.label())
     };
     let why = match runs_needed(confidence) {
+        _ if change == Change::Undecided => outlier.map(describe).unwrap_or_default(),
         _ if change != Change::Inconclusive => worst_runs.map(describe).unwrap_or_default(),
         _ if reading_count(a, key).min(reading_count(b, key)) == 0 => {
             format!(
@@ -173,6 +192,11 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
                 key.label()
             )
         }
+        _ if unresolved_in_b > 0 => format!(
+            "`{}` is unresolved in {} of B; see the reports of those runs",
+            key.label(),
+            runs(unresolved_in_b)
+        ),
         Some(needed) => format!("too few runs: {needed} readings on each side are needed"),
         None => "too few runs".to_owned(),
     };
@@ -184,12 +208,10 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         interval: interval.map(|interval| (interval.low, interval.high)),
         bound,
         tolerance,
+        has_outlier: outlier.is_some(),
         change,
         why,
-        unresolved: (
-            a.count(key, Measurement::Unresolved),
-            b.count(key, Measurement::Unresolved),
-        ),
+        unresolved: (a.count(key, Measurement::Unresolved), unresolved_in_b),
     }
 }
 
@@ -240,7 +262,7 @@ impl Comparison {
         self.metrics.iter().any(|metric| metric.change == Change::Worse)
     }
 
-    /// Returns whether any metric has too few runs.
+    /// Returns whether any metric has too few readings.
     #[must_use]
     pub fn is_inconclusive(&self) -> bool {
         self.metrics.iter().any(|metric| metric.change == Change::Inconclusive)
@@ -254,7 +276,7 @@ impl Comparison {
             .filter_map(|it| Some((it, it.interval?)))
             .any(|(it, (low, high))| {
                 let worst = if it.key.metric() == TIME_TO_IMPACT { -low } else { high };
-                worst.max(it.bound) > it.tolerance
+                it.has_outlier || worst.max(it.bound) > it.tolerance
             })
     }
 
@@ -427,6 +449,16 @@ mod tests {
     }
 
     #[test]
+    fn slow_minority_is_undecided() {
+        for (slow, expected) in [(10_000.0, Change::Undecided), (2000.0, Change::Noise)] {
+            let (a, mut b) = (around(1000.0, 20), around(1000.0, 18));
+            (0..2).for_each(|_| b.add_run(Some(&run(&json!(slow), 0))));
+            assert_eq!(change(&a, &b).change, expected);
+            assert_eq!(compare(&a, &b, &[]).may_be_worse(), expected == Change::Undecided);
+        }
+    }
+
+    #[test]
     fn imprecise_runs_are_undecided() {
         let with_bound = |ms| runs(|_, run| run.recovery[0].bounds_ms = [("downtime_ms".to_owned(), ms)].into());
         assert!(compare(&with_bound(20.0), &with_bound(5000.0), &[]).may_be_worse());
@@ -472,6 +504,9 @@ mod tests {
             "{table}"
         );
         assert!(compare(&losing(5, 5), &losing(50, 50), &[]).is_worse());
+        let wanted = ["downtime".to_owned()];
+        assert!(compare(&losing(0, 0), &losing(1, 0), &wanted).is_worse());
+        assert_eq!(compare(&losing(1, 0), &losing(1, 0), &wanted).metrics.len(), 1);
         assert!(!compare(&losing(5, 5), &losing(5, 5), &[]).is_worse());
         let mut once_never = runs(|_, _| {});
         once_never.add_run(Some(&run(&json!("never"), 0)));
@@ -528,6 +563,19 @@ mod tests {
             (unresolved.change, unresolved.unresolved),
             (Change::Inconclusive, (0, 8))
         );
+    }
+
+    #[test]
+    fn one_unresolved_reading_of_b_is_inconclusive_unless_b_is_worse() {
+        for (middle, expected) in [
+            (500.0, Change::Inconclusive),
+            (1000.0, Change::Inconclusive),
+            (3000.0, Change::Worse),
+        ] {
+            let mut b = around(middle, 10);
+            b.add_run(Some(&run(&json!("unresolved"), 0)));
+            assert_eq!(change(&around(1000.0, 10), &b).change, expected, "{middle}");
+        }
     }
 
     #[test]
