@@ -4,7 +4,10 @@ use firedrill_check::{Checker as _, LostAcked, lost_writes};
 use firedrill_check::{DataLoss, Verdict};
 use firedrill_core::{
     base::Exit,
-    history::{Class, FinalValue, History, NodeState, PathsChecked, ReplicaRead, SystemView, node_results},
+    history::{
+        Class, FinalValue, History, NodeState, PathsChecked, ReplicaRead, SystemView, TrafficChecked, broken_traffic,
+        node_results,
+    },
 };
 use firedrill_recovery::{ALL_CLIENTS, Measurement, RUN, Row};
 use serde::Serialize;
@@ -105,8 +108,10 @@ pub(crate) fn verdict_word(analysis: &RunAnalysis) -> &'static str {
 /// Returns whether a node was broken at the end, or a marker or a read through a node failed after the load.
 fn fails_at_end(history: &History, system: &SystemView) -> bool {
     let (mut paths, mut reads) = (system.events::<PathsChecked>(), system.events::<ReplicaRead>());
-    let is_unread = |it: &ReplicaRead| it.error.is_some() && !history.plan().expect.standby_nodes.contains(&it.node);
+    let is_unread = |it: &ReplicaRead| it.error.is_some() && !history.plan().expect.is_standby(&system.name, &it.node);
     paths.any(|it| !it.broken.is_empty() || it.undecided > 0)
+        || system.events::<TrafficChecked>().any(|it| it.undecided > 0)
+        || !broken_traffic(history, system).is_empty()
         || reads.any(|it| is_unread(it) || system.defect_of(it).is_some())
         || node_results(history, system)
             .iter()

@@ -4,10 +4,12 @@
 //! others until a health check or another attempt succeeds there. While no node is in service, attempts go in turn to
 //! the nodes that have served before, or to all if none has.
 
-use std::{borrow::Cow, collections::BTreeSet, sync::Mutex};
+use std::{borrow::Cow, collections::BTreeSet, sync::Mutex, time::Duration};
 
 use firedrill_core::base::{Nanos, lock};
 use firedrill_core::history::ErrorCode;
+
+use crate::client::{AttemptResult, CallFailure};
 
 /// Consecutive failures after which a node counts as down. Fewer can be a service's normal error rate.
 const DOWN_AFTER: u32 = 3;
@@ -61,6 +63,18 @@ impl Route {
     pub fn take_timeout_reason(&self) -> Cow<'static, str> {
         let reason = lock(&self.timeout_reason).take();
         reason.unwrap_or_else(|| ErrorCode::Deadline.to_string()).into()
+    }
+
+    /// Awaits an `attempt` along this route for at most `timeout`.
+    pub(crate) async fn within<T>(
+        &self,
+        timeout: Duration,
+        attempt: impl Future<Output = AttemptResult<T>>,
+    ) -> Result<T, CallFailure> {
+        match tokio::time::timeout(timeout, attempt).await {
+            Ok(attempt) => attempt.result,
+            Err(_) => Err(CallFailure::unknown(self.take_timeout_reason())),
+        }
     }
 
     /// Records when the current attempt began, if the client had to queue it.

@@ -7,7 +7,10 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use firedrill_core::history::{ErrorCode, Outcome, ReadItem, RegisterCall, RegisterReply};
+use firedrill_core::{
+    history::{ErrorCode, Outcome, ReadItem, RegisterCall, RegisterReply},
+    plan::Guarantee,
+};
 
 use crate::{
     balancer::{Balancer, Route},
@@ -175,6 +178,15 @@ pub trait OpClient: Send + Sync + 'static {
     fn idempotent(&self) -> bool {
         true
     }
+
+    /// Returns what the system guarantees about its puts. It decides what may happen to the canaries after the load.
+    fn guarantee(&self) -> Guarantee {
+        Guarantee::STRICTEST
+    }
+
+    /// Closes the connections that the client keeps open. Called once after the load, so that the final checks show a
+    /// node that accepts no new ones.
+    fn close_connections(&self) {}
 
     /// Returns whether the client stores only the IDs of items, all in the log
     /// [`ID_SET`](firedrill_core::history::ID_SET).

@@ -13,7 +13,8 @@ use std::{
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock, lock},
     history::{
-        Class, ErrorCode, Event, Header, Operation, Outcome, Recorder, Subject, TraceIds, Trigger, is_application_error,
+        Class, ErrorCode, Event, HarnessEvent, HarnessKind, Header, Operation, Outcome, Recorder, Subject, TraceIds,
+        Trigger, is_application_error,
     },
 };
 use tokio::sync::watch;
@@ -180,6 +181,12 @@ impl Engine {
     /// Returns a new operation ID.
     pub fn next_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Adds a warning to the run's summary.
+    pub(crate) fn warn(&self, text: String) {
+        let (at, kind) = (self.clock.now(), HarnessKind::Unconfirmed);
+        self.recorder.record(Event::Harness(HarnessEvent { at, kind, text }));
     }
 
     /// Returns a handle to the live statistics.

@@ -8,12 +8,12 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, RunClock, lock},
-    history::{Event, HarnessEvent, HarnessKind, ReadBack, ReadItem, Recorder, ReplicaRead},
+    history::{Event, ReadBack, ReadItem, Recorder, ReplicaRead},
 };
 use tokio::task::JoinSet;
 
 use crate::{
-    ReadBackSummary,
+    Balancer, ReadBackSummary,
     client::{CallFailure, OpClient},
     engine::Engine,
 };
@@ -93,13 +93,50 @@ pub(crate) struct Log<'a> {
     pub(crate) is_load: &'a (dyn Fn(&ReadItem) -> bool + Sync),
     /// The acknowledged markers that the final read returned. Each copy must have them too.
     pub(crate) markers: BTreeSet<u64>,
+    /// Describes how the markers in a copy break the guarantee, if they do.
+    pub(crate) marker_defect: &'a (dyn Fn(&[ReadItem]) -> Option<&'static str> + Sync),
 }
 
-struct Replica {
-    index: usize,
-    name: String,
-    /// Whether it served and no longer does. It may be a former primary, or be down, which the health checks report.
-    has_stopped_serving: bool,
+/// A node that is a member of the system at the end of a run.
+#[derive(Clone)]
+pub(crate) struct Replica {
+    pub(crate) index: usize,
+    pub(crate) name: String,
+    pub(crate) service: Service,
+}
+
+/// Whether a node serves the load.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Service {
+    Serves,
+    /// It may be a former primary, or be down, which the health checks report.
+    HasStopped,
+    /// It may be a standby.
+    HasNeverServed,
+}
+
+impl Replica {
+    pub(crate) fn all(balancer: &Balancer) -> Vec<Self> {
+        let (serving, all) = (balancer.serving(), balancer.names().iter().cloned().enumerate());
+        let members = all.filter(|(index, _)| !balancer.health(*index).is_absent);
+        let replica = |(index, name): (usize, String)| {
+            let service = match balancer.health(index).has_served {
+                true if serving.contains(&name) => Service::Serves,
+                true => Service::HasStopped,
+                false => Service::HasNeverServed,
+            };
+            Self { index, name, service }
+        };
+        members.map(replica).collect()
+    }
+
+    /// Warns that a node that has stopped serving could not be read.
+    pub(crate) fn warn_unchecked(&self, engine: &Engine) {
+        let name = &self.name;
+        engine.warn(format!(
+            "the copy on {name} was not checked: the node no longer serves, and could not be read"
+        ));
+    }
 }
 
 /// Asks each node for the logs that the final read has returned. A node may serve although it has lost its copy.
@@ -115,23 +152,13 @@ pub(crate) struct ReplicaReader {
 
 impl ReplicaReader {
     pub(crate) fn new(engine: &Arc<Engine>, client: &Arc<dyn OpClient>) -> Arc<Self> {
-        let mut nodes = Vec::new();
-        if let Some(balancer) = client
+        let balancer = client
             .balancer()
-            .filter(|it| it.names().len() > 1 && client.reads_through_nodes())
-        {
-            let (serving, all) = (balancer.serving(), balancer.names().iter().cloned().enumerate());
-            let members = all.filter(|(index, _)| !balancer.health(*index).is_absent);
-            nodes.extend(members.map(|(index, name)| Replica {
-                has_stopped_serving: balancer.health(index).has_served && !serving.contains(&name),
-                index,
-                name,
-            }));
-        }
+            .filter(|it| it.names().len() > 1 && client.reads_through_nodes());
         Arc::new(Self {
             engine: Arc::clone(engine),
             client: Arc::clone(client),
-            nodes,
+            nodes: balancer.map(Replica::all).unwrap_or_default(),
             unreadable: Mutex::default(),
             catch_up_deadline: engine.clock.now().plus(FINISH_TIMEOUT),
         })
@@ -151,7 +178,7 @@ impl ReplicaReader {
             && let Some(items) = self.caught_up(&read.items, read_again, log).await
         {
             (read.items, read.ended) = (items, self.engine.clock.now());
-            self.warn(format!(
+            self.engine.warn(format!(
                 "a final read of {} lacked entries that every later read returned, so it counts as a stale read and not as a loss",
                 self.engine.system
             ));
@@ -162,13 +189,6 @@ impl ReplicaReader {
         for copy in copies {
             self.engine.recorder.record(Event::custom(copy));
         }
-    }
-
-    fn warn(&self, text: String) {
-        let (at, kind) = (self.engine.clock.now(), HarnessKind::Unconfirmed);
-        self.engine
-            .recorder
-            .record(Event::Harness(HarnessEvent { at, kind, text }));
     }
 
     /// Repeats the final read, and returns the shortest result if every repetition has all of the `first` result and more.
@@ -227,15 +247,12 @@ impl ReplicaReader {
     async fn read_copy(&self, node: &Replica, read: &ReadBack, log: &Log<'_>) -> Option<ReplicaRead> {
         let (clock, timeout) = (self.engine.clock, log.timeout);
         let call = || async { self.client.read_through(node.index, log.address).await.result };
-        let found = match node.has_stopped_serving {
+        let found = match node.service == Service::HasStopped {
             true => {
                 let found = tokio::time::timeout(timeout, call()).await.ok().and_then(Result::ok);
                 if found.is_none() {
                     lock(&self.unreadable).insert(node.index);
-                    let name = &node.name;
-                    self.warn(format!(
-                        "the copy on {name} was not checked: the node no longer serves, and could not be read"
-                    ));
+                    node.warn_unchecked(&self.engine);
                 }
                 Ok(found?)
             }
@@ -248,6 +265,7 @@ impl ReplicaReader {
             node: node.name.clone(),
             missing: Vec::new(),
             missing_markers: 0,
+            marker_defect: None,
             extra: Vec::new(),
             reordered: Vec::new(),
             error: found.as_ref().err().cloned(),
@@ -258,6 +276,7 @@ impl ReplicaReader {
         };
         let others = BTreeSet::from_iter(copy.iter().filter(|it| !(log.is_load)(it)).filter_map(|it| it.item));
         result.missing_markers = log.markers.difference(&others).count();
+        result.marker_defect = (log.marker_defect)(&copy).map(str::to_owned);
         find_differences(&read.items, copy.into_iter().filter(log.is_load), &mut result);
         Some(result)
     }

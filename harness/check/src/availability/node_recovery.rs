@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use firedrill_core::history::{
     CopyDefect, ErrorCode, HarnessKind, History, NodeResult, NodeState, PathKind, Phase, ReplicaRead, SystemView,
-    node_results,
+    TrafficChecked, broken_traffic, node_results,
 };
 
 use super::paths;
@@ -35,6 +35,7 @@ impl Checker for NodeRecovery {
         tally.if_not_exercised("no load was sent to the nodes of an external system after the last heal");
         check_replicas(history, system, tally);
         check_copies(history, system, tally);
+        check_traffic(history, system, tally);
         let results = node_results(history, system);
         if results.iter().any(|it| it.state != NodeState::NotChecked) {
             paths::check(history, system, PathKind::BetweenNodes, tally);
@@ -50,14 +51,7 @@ impl Checker for NodeRecovery {
             let judged = |it: &NodeResult<'_>| {
                 it.node == node && matches!(it.state, NodeState::Serving | NodeState::Degraded | NodeState::Broken)
             };
-            if results.iter().any(judged)
-                || history
-                    .plan()
-                    .expect
-                    .standby_nodes
-                    .iter()
-                    .any(|standby| standby == node)
-            {
+            if results.iter().any(judged) || history.plan().expect.is_standby(&system.name, node) {
                 continue;
             }
             if reports_replica(history, system, node) {
@@ -70,13 +64,7 @@ impl Checker for NodeRecovery {
         }
         for result in results {
             let (node, sent, errors) = (result.node, result.at_end.sent, result.at_end.errors);
-            if history
-                .plan()
-                .expect
-                .standby_nodes
-                .iter()
-                .any(|standby| standby == node)
-            {
+            if history.plan().expect.is_standby(&system.name, node) {
                 continue;
             }
             let before = if joined(node) {
@@ -133,7 +121,7 @@ fn check_replicas(history: &History, system: &SystemView, tally: &mut CheckAccum
             *lags.entry(&sample.node).or_insert(true) &= status.groups.iter().any(|it| it.in_sync == Some(false));
         }
     }
-    lags.retain(|node, lags| *lags && !history.plan().expect.standby_nodes.contains(node));
+    lags.retain(|node, lags| *lags && !history.plan().expect.is_standby(&system.name, node));
     for node in lags.keys() {
         tally.add_assertions(1);
         tally.violated(end, || {
@@ -143,12 +131,49 @@ fn check_replicas(history: &History, system: &SystemView, tally: &mut CheckAccum
     }
 }
 
+/// Reports each kind of traffic that a serving node refused or mishandled after the load.
+fn check_traffic(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    let Some(checked) = system.events::<TrafficChecked>().next() else {
+        return;
+    };
+    tally.add_assertions(checked.working);
+    for broken in broken_traffic(history, system) {
+        tally.add_assertions(1);
+        tally.violated(checked.at, || {
+            let key = if broken.key.is_empty() {
+                String::new()
+            } else {
+                format!(" to {}", broken.key)
+            };
+            let node = broken
+                .node
+                .as_ref()
+                .map(|it| format!(" through {it}"))
+                .unwrap_or_default();
+            format!(
+                "after the load, a `{}`{key}{node} still does not work ({})",
+                broken.class.name(),
+                broken.error
+            )
+        });
+    }
+    if checked.undecided > 0 {
+        tally.inconclusive(|| {
+            format!(
+                "{} pairs of a node and a kind of traffic could not be checked after the load: the system did not \
+                 answer, or was too slow; see the nodes' logs",
+                checked.undecided
+            )
+        });
+    }
+}
+
 /// Reports each node whose copy of a log differs from the final read. A standby may refuse to be read.
 fn check_copies(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
     for read in system.events::<ReplicaRead>() {
         let (node, log) = (&read.node, &read.log);
         if let Some(error) = &read.error {
-            if history.plan().expect.standby_nodes.contains(node) {
+            if history.plan().expect.is_standby(&system.name, node) {
                 tally.warn(|| {
                     format!(
                         "the copy on the standby {node} was not checked: {log} could not be read through it ({error})"
@@ -174,6 +199,9 @@ fn check_copies(history: &History, system: &SystemView, tally: &mut CheckAccumul
                     format!(
                         "lacks {count} messages that were acknowledged after the last heal, and that the final read has"
                     )
+                }
+                CopyDefect::MisplacedMarker(error) => {
+                    format!("shows that a message from after the last heal was {error}")
                 }
                 CopyDefect::Foreign(Some(id)) => format!("has {}, which was not written to this log", message(id)),
                 CopyDefect::Foreign(None) => "has an entry that no client wrote".to_owned(),

@@ -9,14 +9,12 @@ pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tall
     let Some(checked) = system.paths_checked(kind) else {
         return;
     };
-    // The markers that arrived have been counted with their paths.
-    tally.add_assertions(if kind == PathKind::AsSent { 0 } else { checked.working });
-    let standby = &history.plan().expect.standby_nodes;
+    tally.add_assertions(checked.working);
     let has_standby = |path: &BrokenPath| {
         [&path.from, &path.to]
             .into_iter()
             .flatten()
-            .any(|it| standby.contains(it))
+            .any(|it| history.plan().expect.is_standby(&system.name, it))
     };
     let judges_nodes = matches!(kind, PathKind::BetweenNodes | PathKind::IntoStorage);
     for path in checked
@@ -34,9 +32,14 @@ pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tall
                     "after the load, a message to {inbox} from a sender{from} reached {device}{to}, which {error}"
                 );
             }
+            if kind == PathKind::IntoStorage {
+                return format!(
+                    "after the last heal, a message to {inbox} from a sender{} was {error}",
+                    on(&path.from)
+                );
+            }
             let recipient = match (kind, &path.to) {
                 (PathKind::BetweenNodes, Some(node)) => format!("its subscribers on {node}"),
-                (PathKind::IntoStorage, _) => "its stored history".to_owned(),
                 (PathKind::ToOfflineSession, _) => {
                     let device = describe::device(path.user, path.device);
                     format!("{device}{} if it is offline when they are sent", on(&path.to))

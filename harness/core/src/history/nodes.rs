@@ -8,7 +8,9 @@ use std::{
 
 use serde::Serialize;
 
-use super::{BrokenPath, FaultWindow, History, PathKind, Phase, ReplicaRead, SystemView};
+use super::{
+    BrokenPath, Class, FailedTraffic, FaultWindow, History, PathKind, Phase, ReplicaRead, SystemView, TrafficChecked,
+};
 use crate::base::{Nanos, Reorder};
 
 /// Fewer failures than this do not show that a node is broken.
@@ -17,6 +19,8 @@ const FAILURES_MIN: usize = 3;
 const TOLERANCE: f64 = 0.05;
 /// Above this error rate in the baseline, consecutive failures can be chance.
 const CLEAN_RATE_MAX: f64 = 0.01;
+/// A node that refuses more than this share of a class in the baseline takes only some of its keys, or none.
+const SELECTIVE_ABOVE: f64 = 0.2;
 
 /// A node's state when the load ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, schemars::JsonSchema)]
@@ -26,8 +30,8 @@ pub enum NodeState {
     Serving,
     /// It failed after the last heal, although it served before the first fault, or joined nodes that did.
     Broken,
-    /// It passed its health checks after the last heal, but some of the load's traffic no longer passes between it and
-    /// another node, or is no longer stored.
+    /// It passed its health checks after the last heal, but it refuses some of the load's traffic, or that traffic no
+    /// longer passes between it and another node, or is no longer stored.
     Degraded,
     /// It was the only serving node and another took over, as when a primary is demoted.
     Replaced,
@@ -295,13 +299,47 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     let reads = system.events::<ReplicaRead>();
     let incomplete = reads.filter(|read| system.defect_of(read).is_some());
     let ends = broken.flat_map(|it| suspects(history, system, it));
-    for node in ends.chain(incomplete.map(|read| read.node.as_str())) {
+    let refusing = broken_traffic(history, system)
+        .into_iter()
+        .filter_map(|it| it.node.as_deref());
+    for node in ends.chain(incomplete.map(|read| read.node.as_str())).chain(refusing) {
         let serving = results.iter_mut().filter(|it| it.state == NodeState::Serving);
         serving
             .filter(|it| it.node == node)
             .for_each(|it| it.state = NodeState::Degraded);
     }
     results
+}
+
+/// Returns the failures of the check after a `put`, `register` or `request` load that are defects.
+///
+/// A node may refuse what another node takes, unless several nodes took all of that class before the first fault. For
+/// example, a former primary may refuse writes, but a member of etcd may not. A declared standby may refuse anything.
+#[must_use]
+pub fn broken_traffic<'a>(history: &History, system: &'a SystemView) -> Vec<&'a FailedTraffic> {
+    let mut failed = Vec::from_iter(system.events::<TrafficChecked>().flat_map(|it| &it.failed));
+    let Some(windows) = Windows::of(history, system).filter(|_| !failed.is_empty()) else {
+        return Vec::new();
+    };
+    let mut baselines = BTreeMap::<(Class, &str), RequestCounts>::new();
+    let attempts = system.attempts().take_while(|it| it.intended < windows.first_fault);
+    for attempt in attempts.filter(|it| it.sent >= windows.steady && it.done < windows.first_fault) {
+        if let Some(node) = attempt.labels.node.as_deref() {
+            let counts = baselines.entry((attempt.labels.class, node)).or_default();
+            counts.sent += 1;
+            counts.errors += usize::from(attempt.labels.error.is_some());
+        }
+    }
+    let takes_all = |counts: &RequestCounts| counts.error_rate() <= SELECTIVE_ABOVE;
+    failed.retain(|it| {
+        let Some(node) = it.node.as_deref() else { return true };
+        let takers = baselines
+            .iter()
+            .filter(|((class, _), counts)| *class == it.class && takes_all(counts));
+        let must_take = takers.count() > 1 && baselines.get(&(it.class, node)).is_none_or(takes_all);
+        (must_take || !it.is_taken_elsewhere) && !history.plan().expect.is_standby(&system.name, node)
+    });
+    failed
 }
 
 /// Returns the ends of a broken path that a fault targeted, or both ends if a fault targeted neither.

@@ -18,7 +18,8 @@ pub enum PathKind {
     ToSession,
     /// From each node to each node, for each kind of traffic that the load sent between them.
     BetweenNodes,
-    /// From the senders of those markers into the history that the system stores for each inbox.
+    /// From the senders of those markers into the history that the system stores for each inbox, as often and in the
+    /// order that the guarantee allows.
     IntoStorage,
     /// To sessions that were offline when the marker was acknowledged, and then logged in again.
     ToOfflineSession,
@@ -79,6 +80,9 @@ pub struct ReplicaRead {
     /// The number of acknowledged markers that the final read returned, and that this node did not.
     #[serde(default)]
     pub missing_markers: usize,
+    /// How a marker in this node's copy breaks the guarantee, such as `stored twice`. `None` if no marker does.
+    #[serde(default)]
+    pub marker_defect: Option<String>,
     /// The items that it returned more often than the final read did. `None` stands for a body without an item's id.
     pub extra: Vec<Option<u64>>,
     /// The items of both reads in this node's order. Empty if that is the order of the final read.
@@ -99,6 +103,8 @@ pub enum CopyDefect<'a> {
     },
     /// It lacks this many of the markers that were acknowledged after the load.
     MissingMarkers(usize),
+    /// It has such a marker too often, or in the wrong place. The text says how, such as `stored twice`.
+    MisplacedMarker(&'a str),
     /// It has an entry that no client wrote to this log. The value is the item's id, if the body has one.
     Foreign(Option<u64>),
     /// It has this item more often than the final read, although the guarantee allows no duplicates.
@@ -112,7 +118,7 @@ pub enum CopyDefect<'a> {
 impl SystemView {
     /// Returns the most serious defect of a node's copy. A write with an unknown outcome may be in any copy, or in none.
     #[must_use]
-    pub fn defect_of(&self, read: &ReplicaRead) -> Option<CopyDefect<'_>> {
+    pub fn defect_of<'a>(&'a self, read: &'a ReplicaRead) -> Option<CopyDefect<'a>> {
         let guarantee = self.guarantee.unwrap_or(Guarantee::STRICTEST);
         let mut missing = read
             .missing
@@ -147,6 +153,7 @@ impl SystemView {
         duplicate
             .map(CopyDefect::Duplicate)
             .or(is_reordered.then_some(CopyDefect::Reordered))
+            .or(read.marker_defect.as_deref().map(CopyDefect::MisplacedMarker))
     }
 
     /// Returns whether an item follows one that its session sent only after the item had been acknowledged.

@@ -82,11 +82,21 @@ pub struct Expect {
     #[schemars(range(max = 100))]
     pub bystander_loss_percent: u32,
     /// Nodes that may refuse the load at the end of the run, such as a demoted primary. `node-recovery` ignores them.
+    /// With several systems, name the system too, as in `db/n2`.
     pub standby_nodes: Vec<String>,
     /// For a negative scenario: the expected exit code. It does not affect how the run is checked.
     pub exit: Option<u8>,
     /// For a negative scenario: checks that must all be violated. Like `exit`, this is for test suites.
     pub violates: Vec<String>,
+}
+
+impl Expect {
+    /// Returns whether `standby_nodes` lists this `node` of `system`.
+    #[must_use]
+    pub fn is_standby(&self, system: &str, node: &str) -> bool {
+        let mut listed = self.standby_nodes.iter();
+        listed.any(|it| it == node || it.split_once('/') == Some((system, node)))
+    }
 }
 
 impl Default for Expect {

@@ -3,6 +3,7 @@
 //!
 //! `FIREDRILL_SEEDS=FROM..TO` replaces the first 40 seeds. The rare seeds always run. A failure prints its seed, script and scenario.
 
+mod closing;
 mod election;
 mod in_memory;
 mod registers;

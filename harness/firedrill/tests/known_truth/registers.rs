@@ -97,10 +97,14 @@ impl OpClient for Store {
     async fn register(&self, request: &RegisterRequest, route: &Route) -> AttemptResult<RegisterReply> {
         let pick = self.balancer.pick(route).unwrap();
         self.clock.sleep(Duration::from_millis(1)).await;
+        let refuses_load = self.refuses(pick.index);
         let (mut values, now) = (lock(&self.values), self.clock.now());
         let stored = values.get(&request.key).copied();
         let is_old = pick.index == self.settings.afflicted && stored.is_some_and(|it| now.since(it.1) > OLD_AFTER);
         let reply = match (request.call, self.settings.old_keys) {
+            _ if refuses_load && !(is_old && request.call == RegisterCall::Read) => {
+                return AttemptResult::failed(CallFailure::refused("read-only"));
+            }
             (RegisterCall::Read, OldKeys::Forgotten) if is_old => RegisterReply::Value(None),
             (RegisterCall::Read, OldKeys::ForgottenLocally) if is_old && request.mode == ReadMode::Local => {
                 RegisterReply::Value(None)
@@ -277,5 +281,31 @@ async fn final_reads_reach_a_former_primary_and_the_local_copy() {
         assert_eq!(outcome.exit_code, expected_exit, "{system}: {:?}", outcome.reasons);
         let is_unchecked = outcome.summary.contains("the copy on n1 was not checked");
         assert_eq!(is_unchecked, old_keys == OldKeys::Refused, "{system}");
+    }
+}
+
+#[tokio::test]
+async fn registers_are_read_through_nodes_that_do_not_serve() {
+    for (is_demoted, old_keys, expected_exit) in [
+        (true, OldKeys::Forgotten, 7),
+        (true, OldKeys::Refused, 0),
+        (false, OldKeys::Forgotten, 7),
+        (false, OldKeys::Refused, 0),
+    ] {
+        let system = json!({
+            "kind": "known_registers", "nodes": 3, "copies": 3, "afflicted": 0, "old_keys": old_keys,
+            "is_read_only": !is_demoted, "is_demoted": is_demoted,
+        });
+        let scenario = json!({
+            "version": 2, "name": "registers", "description": "Registers.", "seed": 1, "system": system,
+            "load": [{ "register": { "keys": 1, "operations_per_key": 90 }, "rate": "60/s" }],
+            "expect": { "standby_nodes": ["n1"] },
+            "steady_state": { "for": "4s", "timeout": "9s", "require": ["register.success >= 99%"] },
+        });
+        let dir = tempfile::tempdir().unwrap();
+        let outcome = run_scenario(scenario.to_string(), dir.path()).await;
+        assert_eq!(outcome.exit_code, expected_exit, "{system}: {:?}", outcome.reasons);
+        let is_unchecked = outcome.summary.contains("the copy on n1 was not checked");
+        assert!(expected_exit > 0 || is_unchecked == is_demoted, "{system}");
     }
 }

@@ -43,6 +43,8 @@ use crate::in_memory::{InMemory, Model, run_scenario};
 
 /// The number of nodes that accept logins.
 const NODES: usize = 3;
+/// The lowest ID of a marker.
+const FIRST_MARKER: u64 = 1 << 63;
 const VICTIM: &str = "u7";
 /// How long a login takes, one after the other.
 const LOGIN: Duration = Duration::from_millis(20);
@@ -113,7 +115,7 @@ enum Bug {
     ReturnsEmpty(usize),
     /// The same, and a read that names no node asks this one.
     ReturnsEmptyAndIsAsked(usize),
-    /// This node returns its copy backwards.
+    /// This node returns its copy of the load's messages backwards.
     ReturnsReversed(usize),
     /// A tenth of the sends is refused, but this node has them in its copy.
     StoresRefused(usize),
@@ -135,6 +137,10 @@ enum Bug {
     ReordersAfterLoad(usize),
     /// After a crash, this node's own copy lacks the messages that the node accepts.
     KeepsNoOwnMessages(usize),
+    /// After the load, this node stores the messages that it accepts wrongly. Every copy has the mistake.
+    Misstores(usize, Mistake),
+    /// The same, but only the node's own copy has the mistake.
+    MisstoresOwnCopy(usize, Mistake),
     /// After a crash, this node delivers nothing to the last user whose first node it is.
     ForgetsOneUser(usize),
     /// No message is ever stored.
@@ -143,6 +149,15 @@ enum Bug {
     DropsOneMemberAfterCrash,
     /// A tenth of the messages is dropped, and the first member of each consumer group gets all the others.
     IsLossyWithIdleMembers,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+enum Mistake {
+    Twice,
+    AlsoInOtherInboxes,
+    Backwards,
+    /// Each sender's messages keep their order.
+    SortedBySender,
 }
 
 /// What a broker can do besides delivering.
@@ -245,7 +260,7 @@ struct State {
     refused_messages: BTreeMap<String, Vec<Vec<u8>>>,
     /// How often each inbox has been read without naming a node.
     reads: BTreeMap<String, u32>,
-    /// The markers that the node of [`Bug::KeepsNoOwnMessages`] has accepted.
+    /// The markers that the afflicted node has accepted after the crash.
     own_markers: BTreeSet<Option<u64>>,
     /// The node of each user's first login.
     homes: BTreeMap<usize, usize>,
@@ -288,7 +303,7 @@ fn shard_name(shard: usize) -> String {
 
 /// Returns whether a body is the load's, and not a marker.
 fn is_load(body: &[u8]) -> bool {
-    payload::decode(body).is_some_and(|id| id < 1 << 63)
+    payload::decode(body).is_some_and(|id| id < FIRST_MARKER)
 }
 
 struct Broker {
@@ -330,6 +345,26 @@ impl Broker {
         let items = lists.into_iter().flatten().flatten().zip(1..).map(item);
         let forgotten = state.stored_at_crash.get(inbox).filter(|_| has_forgotten);
         items.skip(forgotten.copied().unwrap_or(0)).collect()
+    }
+
+    /// Applies `mistake` to the markers in the stored `items` of `inbox`.
+    fn misstore(&self, inbox: &str, items: &mut Vec<ReadItem>, mistake: Mistake) {
+        let (own, inboxes) = {
+            let state = lock(&self.state);
+            (state.own_markers.clone(), state.used.clone())
+        };
+        let is_own = |it: &ReadItem| own.contains(&it.item);
+        let mut markers = Vec::from_iter(items.extract_if(.., |it| it.item >= Some(FIRST_MARKER)));
+        match mistake {
+            Mistake::Twice => markers.extend(markers.clone().into_iter().filter(is_own)),
+            Mistake::AlsoInOtherInboxes => {
+                let others = inboxes.iter().filter(|it| *it != inbox);
+                markers.extend(others.flat_map(|it| self.stored(it, false, false)).filter(is_own));
+            }
+            Mistake::Backwards => markers.reverse(),
+            Mistake::SortedBySender => markers.sort_by_key(|it| std::cmp::Reverse(it.author)),
+        }
+        items.extend(markers);
     }
 
     fn flush(&self, mailbox: &mut Mailbox) {
@@ -501,7 +536,12 @@ impl SessionClient for Broker {
                 .or_default()
                 .push(put.body.to_vec());
         }
-        if has_returned && self.has(Bug::KeepsNoOwnMessages(from)) {
+        let is_afflicted = match self.settings.bug {
+            Bug::KeepsNoOwnMessages(node) => node == from,
+            Bug::Misstores(node, _) | Bug::MisstoresOwnCopy(node, _) => node == from && !is_load,
+            _ => false,
+        };
+        if has_returned && is_afflicted {
             state.own_markers.insert(Some(put.item));
         }
         let is_recipient = |user: &usize| state.used.contains(&format!("u{user}"));
@@ -628,6 +668,9 @@ impl SessionClient for Broker {
         if lags && self.settings.order == "any" {
             items.reverse();
         }
+        if let Bug::Misstores(_, mistake) = self.settings.bug {
+            self.misstore(inbox, &mut items, mistake);
+        }
         Ok(items)
     }
 }
@@ -672,7 +715,14 @@ impl OpClient for Client {
             items.retain(|it| !lock(&self.0.state).own_markers.contains(&it.item));
         }
         if self.0.has(Bug::ReturnsReversed(node)) {
+            let markers = Vec::from_iter(items.extract_if(.., |it| it.item >= Some(FIRST_MARKER)));
             items.reverse();
+            items.extend(markers);
+        }
+        if let Bug::MisstoresOwnCopy(afflicted, mistake) = self.0.settings.bug
+            && afflicted == node
+        {
+            self.0.misstore(inbox, &mut items, mistake);
         }
         AttemptResult::ok(items, None)
     }

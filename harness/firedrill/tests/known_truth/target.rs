@@ -60,7 +60,7 @@ struct State {
     log: Log,
     stored: BTreeMap<String, Vec<ReadItem>>,
     registers: BTreeMap<String, u64>,
-    is_fenced: bool,
+    is_load_over: bool,
     undelivered: usize,
     /// When the last message of the backlog is delivered.
     backlog_until: f64,
@@ -80,7 +80,7 @@ impl Target {
                 log: Log::default(),
                 stored: BTreeMap::new(),
                 registers: BTreeMap::new(),
-                is_fenced: false,
+                is_load_over: false,
                 undelivered: 0,
                 backlog_until: 0.0,
                 failures: Vec::new(),
@@ -273,6 +273,11 @@ impl OpClient for Client {
         Some(&self.0.balancer)
     }
 
+    /// The script and its log cover only the load. `closing.rs` tests the checks that follow.
+    fn close_connections(&self) {
+        lock(&self.0.state).is_load_over = true;
+    }
+
     fn reads(&self) -> bool {
         self.0.script.kind == Kind::Store
     }
@@ -282,10 +287,20 @@ impl OpClient for Client {
     }
 
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
+        if lock(&self.0.state).is_load_over {
+            match self.0.script.kind {
+                Kind::Broker => self.0.deliver(put.clone(), self.0.now()),
+                _ => self.0.store(put),
+            }
+            return AttemptResult::ok(None, None);
+        }
         self.0.serve(Some(put), None, route).await.map(|_| None)
     }
 
     async fn request(&self, route: &Route) -> AttemptResult<()> {
+        if lock(&self.0.state).is_load_over {
+            return AttemptResult::ok((), None);
+        }
         self.0.serve(None, None, route).await.map(drop)
     }
 
@@ -294,14 +309,13 @@ impl OpClient for Client {
     }
 
     async fn register(&self, request: &RegisterRequest, route: &Route) -> AttemptResult<RegisterReply> {
-        if lock(&self.0.state).is_fenced {
+        if lock(&self.0.state).is_load_over {
             return AttemptResult::ok(self.0.apply(request), None);
         }
         self.0.serve(None, Some(request), route).await
     }
 
     async fn fence(&self, _: Duration) -> AttemptResult<()> {
-        lock(&self.0.state).is_fenced = true;
         AttemptResult::ok((), None)
     }
 
@@ -457,7 +471,7 @@ register_backend!(BackendInfo {
     disks: false,
     images: false,
     existing: false,
-    simulates: &["known_truth", "known_sessions", "known_registers"],
+    simulates: &["known_truth", "known_sessions", "known_registers", "known_closing"],
     clean_up_run: |_, _, _| Box::pin(async { CleanupReport::default() }),
 });
 

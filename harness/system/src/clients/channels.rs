@@ -1,7 +1,8 @@
 //! One gRPC channel per node. Each is created on first use, so that it runs on the workload's runtime.
 
-use std::{error::Error, io, sync::OnceLock, time::Duration};
+use std::{error::Error, io, sync::Mutex, time::Duration};
 
+use firedrill_core::base::lock;
 use firedrill_workload::{client::CallFailure, trace_context};
 use hyper_util::rt::TokioIo;
 use tonic::{
@@ -17,17 +18,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often one attempt may send a call that the node did not process.
 const SENDS_MAX: usize = 4;
 
-pub(super) struct Channels(Vec<OnceLock<Channel>>);
+pub(super) struct Channels(Vec<Mutex<Option<Channel>>>);
 
 impl Channels {
     pub(super) fn new(nodes: &[ClientNode]) -> Self {
-        Self(nodes.iter().map(|_| OnceLock::new()).collect())
+        Self(nodes.iter().map(|_| Mutex::default()).collect())
     }
 
     /// Returns the channel to the node at `index`. It connects on first use and reconnects after a failure.
     pub(super) fn channel_to(&self, index: usize, node: &ClientNode) -> Result<Channel, CallFailure> {
-        let cell = &self.0[index];
-        if let Some(channel) = cell.get() {
+        let mut cell = lock(&self.0[index]);
+        if let Some(channel) = &*cell {
             return Ok(channel.clone());
         }
         let endpoint = Endpoint::from_shared(format!("http://{}", node.address))
@@ -38,9 +39,12 @@ impl Channels {
             stream.set_nodelay(true)?;
             io::Result::Ok(TokioIo::new(stream))
         });
-        Ok(cell
-            .get_or_init(|| endpoint.connect_with_connector_lazy(connector))
-            .clone())
+        Ok(cell.insert(endpoint.connect_with_connector_lazy(connector)).clone())
+    }
+
+    /// Makes the next call to each node open a new connection.
+    pub(super) fn close(&self) {
+        self.0.iter().for_each(|cell| *lock(cell) = None);
     }
 }
 

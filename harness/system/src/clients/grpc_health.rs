@@ -35,6 +35,10 @@ impl GrpcHealth {
 
 #[async_trait]
 impl OpClient for GrpcHealth {
+    fn close_connections(&self) {
+        self.channels.close();
+    }
+
     fn balancer(&self) -> Option<&Balancer> {
         Some(&self.balancer)
     }

@@ -82,6 +82,10 @@ impl Http {
 
 #[async_trait]
 impl OpClient for Http {
+    fn close_connections(&self) {
+        self.http.close_idle();
+    }
+
     fn balancer(&self) -> Option<&Balancer> {
         Some(&self.balancer)
     }

@@ -342,6 +342,10 @@ pub(crate) struct Http1 {
 }
 
 impl Http1 {
+    pub(super) fn close_idle(&self) {
+        self.pool.close_idle();
+    }
+
     /// Sends one request without TLS, and returns the body if it succeeds.
     pub(super) async fn fetch(&self, address: SocketAddr, method: &str, path: &str, json: &str) -> Option<Vec<u8>> {
         let options = ClientOptions {

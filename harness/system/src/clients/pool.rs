@@ -120,6 +120,11 @@ impl<C: Connection> Pool<C> {
         Ok((dialled?, lease))
     }
 
+    /// Closes every connection that is not in use.
+    pub(super) fn close_idle(&self) {
+        lock(&self.0).values().for_each(|node| lock(&node.state).idle.clear());
+    }
+
     /// Opens `count` idle connections to `address`, at the dial rate. The error says how far that got.
     pub(super) async fn open<F: Future<Output = Result<C, CallFailure>>>(
         &self,

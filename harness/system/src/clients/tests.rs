@@ -154,6 +154,16 @@ fn unknown(reason: &str) -> (Option<Outcome>, String) {
 }
 
 #[tokio::test]
+async fn http_opens_a_new_connection_once_it_has_closed_its_own() {
+    let server = server(|stream, _| answer_all(stream, "200 OK", "")).await;
+    let client = client("http", &[server.address], &ClientOptions::default());
+    request(&client).await.result.unwrap();
+    client.close_connections();
+    request(&client).await.result.unwrap();
+    assert_eq!(server.accepted.load(Ordering::SeqCst), 2);
+}
+
+#[tokio::test]
 async fn http_reuses_connection_and_skips_refusing_node() {
     let dead = unused_address().await;
     let healthy = server(|stream, _| answer_all(stream, "204 No Content", "")).await;

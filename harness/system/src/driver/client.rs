@@ -211,6 +211,10 @@ impl OpClient for Client {
         self.driver.features.idempotent || self.settings.guarantee.allows_duplicates
     }
 
+    fn guarantee(&self) -> Guarantee {
+        self.settings.guarantee
+    }
+
     fn reads(&self) -> bool {
         self.driver.features.reads
     }

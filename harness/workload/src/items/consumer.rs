@@ -1,7 +1,6 @@
 //! Records what the consumer of a broker receives.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
@@ -14,57 +13,33 @@ use firedrill_core::{
     history::{CONSUMER, ConsumerDrained, Delivered, Event, Outcome},
 };
 
-use super::{FINISH_TIMEOUT, RETRY_INTERVAL};
+use super::{FINISH_TIMEOUT, RETRY_INTERVAL, canaries::Canaries};
 use crate::{
     client::{Consumer, Put},
     engine::Engine,
     payload,
 };
 
-/// The canaries sent so far, and what they have yet to prove.
-#[derive(Debug, Default)]
-pub(super) struct Canaries {
-    /// The log of each item, and its node if it was sent to a particular one.
-    pub(super) sent: BTreeMap<u64, (String, Option<usize>)>,
-    pub(super) logs: BTreeSet<String>,
-    pub(super) nodes: BTreeSet<usize>,
-}
-
-impl Canaries {
-    pub(super) fn contains(&self, item: u64) -> bool {
-        self.sent.contains_key(&item)
-    }
-
-    /// Notes a delivery, and returns whether it was a canary's.
-    pub(super) fn delivered(&mut self, item: u64) -> bool {
-        let Some((log, node)) = self.sent.get(&item) else {
-            return false;
-        };
-        self.logs.remove(log);
-        node.map(|node| self.nodes.remove(&node));
-        true
-    }
-
-    pub(super) fn all_arrived(&self) -> bool {
-        self.logs.is_empty() && self.nodes.is_empty()
-    }
-}
-
 /// The deliveries to one consumer.
 pub(super) struct Deliveries {
     engine: Arc<Engine>,
     pub(super) consumer: Arc<dyn Consumer>,
-    pub(super) canaries: Mutex<Canaries>,
+    canaries: Arc<Mutex<Canaries>>,
     received: AtomicU64,
 }
 
 impl Deliveries {
-    pub(super) fn new(engine: &Arc<Engine>, consumer: Arc<dyn Consumer>, nodes: usize) -> Arc<Self> {
+    pub(super) fn new(
+        engine: &Arc<Engine>,
+        consumer: Arc<dyn Consumer>,
+        nodes: usize,
+        canaries: &Arc<Mutex<Canaries>>,
+    ) -> Arc<Self> {
         engine.meter().deliveries.nodes = nodes;
         Arc::new(Self {
             engine: Arc::clone(engine),
             consumer,
-            canaries: Mutex::default(),
+            canaries: Arc::clone(canaries),
             received: AtomicU64::new(0),
         })
     }
@@ -80,7 +55,7 @@ impl Deliveries {
 
     fn record(&self, log: String, body: &[u8], position: Option<u64>) {
         let (at, item) = (self.engine.clock.now(), payload::decode(body));
-        if item.is_some_and(|item| lock(&self.canaries).delivered(item)) {
+        if item.is_some_and(|item| lock(&self.canaries).delivered(item, &log)) {
             return;
         }
         if let Some(intended) = item.and_then(|item| self.engine.meter().deliveries.delivered(item, at)) {

@@ -61,10 +61,8 @@ async fn check(shared: Arc<Shared>, index: usize, node: String) {
     let timeout = Duration::from_millis(timeout_ms.unwrap_or_default());
     let (engine, route) = (&shared.engine, Route::pinned(index));
     let sent = engine.clock.now();
-    let error = match tokio::time::timeout(timeout, shared.client.request(&route)).await {
-        Ok(attempt_result) => attempt_result.result.err().map(|failure| failure.reason),
-        Err(_) => Some(route.take_timeout_reason().into_owned()),
-    };
+    let result = route.within(timeout, shared.client.request(&route)).await;
+    let error = result.err().map(|failure| failure.reason);
     engine.recorder.record(Event::HealthCheck(HealthCheck {
         system: engine.system.clone(),
         node,

@@ -2,6 +2,8 @@
 
 #[cfg(test)]
 mod balance_tests;
+mod canaries;
+mod closing;
 mod closures;
 mod consumer;
 #[cfg(test)]
@@ -14,7 +16,7 @@ mod subscription;
 mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -30,13 +32,18 @@ use firedrill_core::{
 use tokio::task::JoinSet;
 
 pub use self::closures::{Closures, Failure};
-use self::consumer::Deliveries;
+use self::{
+    canaries::{Canaries, Canary},
+    closing::Closing,
+    consumer::Deliveries,
+};
 use crate::{
     Balancer, LoadSpec, Progress, PutSettings, ReadBackSummary, RegisterSettings, UserTrackers, Workload,
     WorkloadControl, WorkloadError, WorkloadStats,
-    client::{AttemptResult, OpClient},
+    client::{AttemptResult, OpClient, Put},
     dispatcher::{Dispatcher, Executor},
     engine::Engine,
+    payload,
     read_back::{self, FINISH_TIMEOUT, RETRY_INTERVAL, ReplicaReader},
 };
 
@@ -72,6 +79,9 @@ pub struct ItemWorkload {
     health_checks: JoinSet<()>,
     /// The reads of logs during the load.
     readers: JoinSet<()>,
+    /// Whether the drain timed out. Canaries would then only wait behind the backlog.
+    has_backlog: bool,
+    closing: Closing,
 }
 
 struct Shared {
@@ -83,8 +93,9 @@ struct Shared {
     probes: Vec<(String, String)>,
     /// Set if puts are consumed.
     deliveries: Option<Arc<Deliveries>>,
-    /// The registers that await their final read.
-    register_keys: Mutex<Vec<registers::FinalRead>>,
+    canaries: Arc<Mutex<Canaries>>,
+    /// The registers that await their final read, each with the way that the load read it.
+    register_keys: Mutex<Vec<(String, crate::ReadMode)>>,
     /// Whether a read of a log has completed during the load.
     has_read: AtomicBool,
     /// The number of puts so far, which bounds the length of a log.
@@ -128,8 +139,10 @@ impl ItemWorkload {
         let has_puts = config.loads.iter().any(|load| load.class == Class::Put);
         let consumer = config.client.consumer().filter(|_| has_puts);
         let nodes = config.client.balancer().map_or(0, |balancer| balancer.names().len());
+        let canaries = Arc::default();
         let shared = Shared {
-            deliveries: consumer.map(|consumer| Deliveries::new(&engine, consumer, nodes)),
+            deliveries: consumer.map(|consumer| Deliveries::new(&engine, consumer, nodes, &canaries)),
+            canaries,
             engine,
             client: config.client,
             loads: config.loads,
@@ -146,6 +159,8 @@ impl ItemWorkload {
             dispatcher: None,
             health_checks: JoinSet::new(),
             readers: JoinSet::new(),
+            has_backlog: false,
+            closing: Closing::default(),
         })
     }
 }
@@ -264,13 +279,17 @@ impl Workload for ItemWorkload {
     }
 
     async fn drain(&mut self, timeout: Duration) -> bool {
-        match &self.shared.deliveries {
-            Some(deliveries) => deliveries.drain(timeout).await,
-            None => true,
+        if let Some(deliveries) = &self.shared.deliveries {
+            self.has_backlog = !deliveries.drain(timeout).await;
         }
+        !self.has_backlog
     }
 
     async fn fence(&mut self) -> Result<(), WorkloadError> {
+        if !self.has_backlog {
+            let shared = Arc::clone(&self.shared);
+            self.closing = self.executor.run(async move { Closing::begin(&shared).await }).await?;
+        }
         let shared = Arc::clone(&self.shared);
         self.executor.run(async move { shared.fence().await }).await?
     }
@@ -278,7 +297,8 @@ impl Workload for ItemWorkload {
     async fn read_back(&mut self) -> ReadBackSummary {
         let shared = Arc::clone(&self.shared);
         // If the task ended early, report no log as complete.
-        let summary = self.executor.run(read_back(shared)).await.unwrap_or_default();
+        let read = read_back(shared, std::mem::take(&mut self.closing));
+        let summary = self.executor.run(read).await.unwrap_or_default();
         if let Some(deliveries) = &self.shared.deliveries {
             deliveries.confirm_drained().await;
         }
@@ -316,13 +336,23 @@ impl Shared {
         let mut items = self
             .retry(timeout, timed_out, || self.client.read(log, timeout))
             .await?;
-        items.retain(|it| !self.is_canary(it));
+        lock(&self.canaries).take_from(log, &mut items);
         Ok(items)
     }
 
-    fn is_canary(&self, found: &ReadItem) -> bool {
-        let known = self.deliveries.as_ref().zip(found.item);
-        known.is_some_and(|(deliveries, item)| lock(&deliveries.canaries).contains(item))
+    /// Returns a canary for `log`, which is as large as the items of the loads.
+    fn new_canary(&self, log: &str, node: Option<usize>) -> Put {
+        let (item, log) = (self.engine.next_id(), log.to_owned());
+        let puts = self.loads.iter().filter(|load| load.class == Class::Put);
+        let size = puts.map(|load| load.size_bytes).max().unwrap_or_default();
+        let canary = Canary {
+            log: log.clone(),
+            node,
+            ..Canary::default()
+        };
+        lock(&self.canaries).sent.insert(item, canary);
+        let body = payload::encode(item, usize::try_from(size).unwrap_or(usize::MAX));
+        Put { item, log, body }
     }
 
     /// Repeats `call` for up to [`FINISH_TIMEOUT`]. The error is the reason of the last attempt.
@@ -378,25 +408,39 @@ impl Shared {
     }
 }
 
-async fn read_back(shared: Arc<Shared>) -> ReadBackSummary {
+async fn read_back(shared: Arc<Shared>, closing: Closing) -> ReadBackSummary {
     registers::read_all(&shared).await;
     let replicas = ReplicaReader::new(&shared.engine, &shared.client);
     let timeout = shared.client.read_timeout(shared.puts.load(Ordering::Relaxed));
+    let deadline = shared.engine.clock.now().plus(FINISH_TIMEOUT);
+    let (closing, complete) = (Arc::new(closing), Arc::new(Mutex::new(BTreeSet::new())));
     let read = |log: String| {
         let (shared, replicas) = (Arc::clone(&shared), Arc::clone(&replicas));
+        let (closing, complete) = (Arc::clone(&closing), Arc::clone(&complete));
         async move {
             let mut read = shared.read(log.clone()).await;
+            if !read.complete {
+                return read;
+            }
+            let allows_duplicates = shared.client.guarantee().allows_duplicates;
             let copies = read_back::Log {
                 address: &log,
                 timeout,
-                is_load: &|it| !shared.is_canary(it),
-                markers: std::collections::BTreeSet::new(),
+                is_load: &|it| !lock(&shared.canaries).contains(it),
+                markers: closing.wait_until_stored(&shared, &log, deadline).await,
+                marker_defect: &|copy| lock(&shared.canaries).defect_in(&log, copy, allows_duplicates),
             };
             replicas.compare(&mut read, || shared.read_items(&log), &copies).await;
+            lock(&complete).insert(log.clone());
             read
         }
     };
     let logs = sender::logs(&shared).into_iter().filter(|_| shared.client.reads());
     let reads = Vec::from_iter(logs.map(read));
-    read_back::read_logs(&shared.engine.recorder, reads).await
+    let summary = read_back::read_logs(&shared.engine.recorder, reads).await;
+    // Every read has ended, and dropped its reference.
+    if let Some(closing) = Arc::into_inner(closing) {
+        closing.end(&shared, &lock(&complete));
+    }
+    summary
 }

@@ -15,7 +15,10 @@ use tokio::task::JoinSet;
 
 use super::{CALL_TIMEOUT, Shared};
 use crate::{
-    ReadMode, RegisterSettings, Route, client::RegisterRequest, engine::Response, read_back::READ_CONCURRENCY,
+    ReadMode, RegisterSettings, Route,
+    client::RegisterRequest,
+    engine::Response,
+    read_back::{READ_CONCURRENCY, Replica, Service},
 };
 
 impl Response for RegisterReply {
@@ -65,10 +68,7 @@ impl Registers {
                 operations_left: self.settings.operations_per_key.max(1),
                 values: [None; 2],
             };
-            let mut final_reads = lock(&shared.register_keys);
-            final_reads.push((key.name.clone(), ReadMode::Linearizable));
-            // A node may pass linearizable reads on, and so hide what its own copy lacks.
-            final_reads.extend((self.settings.reads == ReadMode::Local).then(|| (key.name.clone(), ReadMode::Local)));
+            lock(&shared.register_keys).push((key.name.clone(), self.settings.reads));
         }
         key.operations_left -= 1;
         let (call, should_write) = match (self.rng.random_range(0..12), key.values) {
@@ -88,89 +88,83 @@ impl Registers {
     }
 }
 
-/// A key, and how to read it.
-pub(super) type FinalRead = (String, ReadMode);
-
-#[derive(Clone)]
-struct Node {
-    index: usize,
-    name: String,
-    /// Otherwise it is a standby or down, and need not answer.
-    is_serving: bool,
-}
-
 /// Reads every key that was used, through each node. A replica may have lost keys that the load no longer uses.
 pub(super) async fn read_all(shared: &Arc<Shared>) {
     let keys = std::mem::take(&mut *lock(&shared.register_keys));
-    let mut nodes = Vec::new();
-    if let Some(balancer) = shared.client.balancer() {
-        let (serving, all) = (balancer.serving(), balancer.names().iter().cloned().enumerate());
-        let members = all.filter(|(index, _)| !balancer.health(*index).is_absent);
-        nodes.extend(members.map(|(index, name)| {
-            Some(Node {
-                index,
-                is_serving: serving.contains(&name),
-                name,
-            })
-        }));
-    }
-    if !nodes.iter().flatten().any(|it| it.is_serving) {
-        // The client chooses.
-        nodes.push(None);
-    }
+    let replicas = shared.client.balancer().map(Replica::all).unwrap_or_default();
+    let client_chooses = !replicas.iter().any(|it| it.service == Service::Serves);
+    let nodes = replicas.into_iter().map(Some).chain(client_chooses.then_some(None));
     let mut readers = JoinSet::new();
     for node in nodes {
+        // A node may pass linearizable reads on, and so hide what its own copy lacks.
         for mode in [ReadMode::Linearizable, ReadMode::Local] {
-            let of_mode = keys.iter().filter(|it| it.1 == mode).cloned();
-            let keys = Arc::new(Mutex::new(Vec::from_iter(of_mode)));
+            let of_mode = keys.iter().filter(|it| mode == ReadMode::Linearizable || it.1 == mode);
+            let keys = Arc::new(Mutex::new(Vec::from_iter(of_mode.map(|it| it.0.clone()))));
             for _ in 0..READ_CONCURRENCY {
-                readers.spawn(read_keys(Arc::clone(shared), Arc::clone(&keys), node.clone()));
+                let (shared, keys, node) = (Arc::clone(shared), Arc::clone(&keys), node.clone());
+                readers.spawn(async move {
+                    let failure = read_keys(&shared, &keys, mode, node.as_ref()).await.err()?;
+                    Some((node?, failure))
+                });
             }
         }
     }
     // The check reports a key without any final read, but not a node that gave none.
-    if let Some(text) = readers.join_all().await.into_iter().flatten().min() {
-        let (at, kind) = (shared.engine.clock.now(), HarnessKind::NotReadBack);
-        let event = HarnessEvent { at, kind, text };
-        shared.engine.recorder.record(Event::Harness(event));
+    let mut failures = Vec::from_iter(readers.join_all().await.into_iter().flatten());
+    failures.sort_by_key(|(node, failure)| (node.index, failure.key.clone()));
+    failures.dedup_by_key(|(node, _)| node.index);
+    for (node, FailedRead { key, reason }) in failures {
+        match node.service {
+            Service::Serves => shared.engine.recorder.record(Event::Harness(HarnessEvent {
+                at: shared.engine.clock.now(),
+                kind: HarnessKind::NotReadBack,
+                text: format!("the final read of {key} through {} failed: {reason}", node.name),
+            })),
+            Service::HasStopped => node.warn_unchecked(&shared.engine),
+            // A standby is expected to refuse.
+            Service::HasNeverServed => {}
+        }
     }
 }
 
-/// Takes and reads keys until none is left or a read fails. Describes the failure, if it was that of a serving node.
-async fn read_keys(shared: Arc<Shared>, keys: Arc<Mutex<Vec<FinalRead>>>, node: Option<Node>) -> Option<String> {
-    let (engine, name) = (&shared.engine, node.as_ref().map(|it| it.name.clone()));
-    let route = node.as_ref().map_or_else(Route::default, |it| Route::pinned(it.index));
+struct FailedRead {
+    key: String,
+    reason: String,
+}
+
+/// Takes and reads keys until none is left or a read fails. A node that does not serve gets only one attempt.
+async fn read_keys(
+    shared: &Shared,
+    keys: &Mutex<Vec<String>>,
+    mode: ReadMode,
+    node: Option<&Replica>,
+) -> Result<(), FailedRead> {
+    let engine = &shared.engine;
+    let route = node.map_or_else(Route::default, |it| Route::pinned(it.index));
     loop {
-        let (key, mode) = lock(&keys).pop()?;
-        let (began, request) = (
-            engine.clock.now(),
-            RegisterRequest {
-                key,
-                call: RegisterCall::Read,
-                mode,
-            },
-        );
+        let Some(key) = lock(keys).pop() else { return Ok(()) };
+        let (began, call) = (engine.clock.now(), RegisterCall::Read);
+        let request = RegisterRequest { key, call, mode };
         let read = || shared.client.register(&request, &route);
-        let reply = if node.as_ref().is_some_and(|it| !it.is_serving) {
-            tokio::time::timeout(CALL_TIMEOUT, read()).await.ok()?.result.ok()?
+        let reply = if node.is_none_or(|it| it.service == Service::Serves) {
+            shared.retry(CALL_TIMEOUT, ErrorCode::Deadline.to_string(), read).await
         } else {
-            match shared.retry(CALL_TIMEOUT, ErrorCode::Deadline.to_string(), read).await {
-                Ok(reply) => reply,
-                Err(reason) => {
-                    return Some(format!(
-                        "the final read of {} through {} failed: {reason}",
-                        request.key, name?
-                    ));
-                }
-            }
+            route
+                .within(CALL_TIMEOUT, read())
+                .await
+                .map_err(|failure| failure.reason)
         };
-        engine.recorder.record(Event::custom(FinalValue {
-            system: engine.system.clone(),
-            key: request.key,
-            node: name.clone(),
-            began,
-            at: engine.clock.now(),
-            reply,
-        }));
+        let key = request.key;
+        match reply {
+            Ok(reply) => engine.recorder.record(Event::custom(FinalValue {
+                system: engine.system.clone(),
+                key,
+                node: node.map(|it| it.name.clone()),
+                began,
+                at: engine.clock.now(),
+                reply,
+            })),
+            Err(reason) => return Err(FailedRead { key, reason }),
+        }
     }
 }

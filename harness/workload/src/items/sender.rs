@@ -78,6 +78,13 @@ fn log(shared: &Shared, number: usize, key: u32) -> String {
     format!("l:{}{number}-{key}", key_scope(&shared.loads))
 }
 
+/// Returns a register of `shard` that no load uses. Each `id` gives another one.
+pub(super) fn unused_register(shared: &Shared, id: u64, shard: &str) -> Option<String> {
+    let scope = key_scope(&shared.loads);
+    let mut keys = (0..PROBE_KEYS_MAX).map(|number| format!("r:{scope}canary-{id}-{number}"));
+    keys.find(|key| shard.is_empty() || shared.client.shard_of(key) == shard)
+}
+
 fn key_scope(loads: &[LoadSpec]) -> &str {
     let request = loads.iter().find_map(|load| load.request.as_ref());
     request.map_or("", |request| &request.key_scope)

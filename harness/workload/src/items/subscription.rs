@@ -1,21 +1,15 @@
 //! Waits until the consumer has subscribed. A publish/subscribe broker rightly discards what is sent before that.
 //!
 //! A consumer cannot say when it is ready, so canary messages are sent until one has arrived from each log and through
-//! each node. Like health checks, they are not part of the load: they are left out of deliveries and reads.
+//! each node.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use firedrill_core::{
-    base::lock,
-    history::{Class, Event, HarnessEvent, HarnessKind},
-};
+use firedrill_core::{base::lock, history::Class};
 use tokio::task::JoinSet;
 
-use super::{
-    Shared,
-    consumer::{Canaries, Deliveries},
-};
-use crate::{Route, client::Put, payload};
+use super::{Shared, canaries::Canaries, consumer::Deliveries};
+use crate::Route;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The wait after a round of canaries doubles between these, so that a queue with a slow consumer does not fill up.
@@ -29,17 +23,17 @@ pub(super) async fn wait(shared: &Arc<Shared>, deliveries: &Arc<Deliveries>, log
     let (clock, timeout) = (shared.engine.clock, deliveries.consumer.subscribe_timeout());
     let balancer = shared.client.balancer();
     let is_member = |index: &usize| balancer.is_some_and(|it| !it.health(*index).is_absent);
-    *lock(&deliveries.canaries) = Canaries {
-        sent: BTreeMap::new(),
+    *lock(&shared.canaries) = Canaries {
         logs: logs.iter().cloned().collect(),
         nodes: (0..shared.node_count()).filter(is_member).collect(),
+        ..Canaries::default()
     };
     let rounds = async {
         let (mut round, mut pause) = (0, ROUND_MIN);
-        while send_round(shared, deliveries, logs, round).await {
+        while send_round(shared, logs, round).await {
             let until = clock.now().plus(pause);
             while clock.now() < until {
-                if lock(&deliveries.canaries).all_arrived() {
+                if lock(&shared.canaries).all_arrived() {
                     return;
                 }
                 clock.sleep(POLL_INTERVAL).await;
@@ -50,26 +44,22 @@ pub(super) async fn wait(shared: &Arc<Shared>, deliveries: &Arc<Deliveries>, log
     if tokio::time::timeout(timeout, rounds).await.is_ok() {
         return;
     }
-    let canaries = lock(&deliveries.canaries);
+    let canaries = lock(&shared.canaries);
     let missing = match (canaries.logs.first(), canaries.nodes.first().zip(balancer)) {
         (Some(log), _) => format!("from {} of {} keys, such as {log},", canaries.logs.len(), logs.len()),
         (None, Some((node, balancer))) => format!("through {}", balancer.names()[*node]),
         (None, None) => return,
     };
-    shared.engine.recorder.record(Event::Harness(HarnessEvent {
-        at: clock.now(),
-        kind: HarnessKind::Unconfirmed,
-        text: format!(
-            "the consumer received no message {missing} in the {timeout:?} before the load; if it needs longer to \
-             subscribe, set `start_timeout`"
-        ),
-    }));
+    shared.engine.warn(format!(
+        "the consumer received no message {missing} in the {timeout:?} before the load; if it needs longer to \
+         subscribe, set `start_timeout`"
+    ));
 }
 
 /// Sends a canary to each log and node that still needs one. Returns false if repeating that cannot help.
-async fn send_round(shared: &Arc<Shared>, deliveries: &Arc<Deliveries>, all_logs: &[String], round: usize) -> bool {
+async fn send_round(shared: &Arc<Shared>, all_logs: &[String], round: usize) -> bool {
     let (logs, nodes) = {
-        let canaries = lock(&deliveries.canaries);
+        let canaries = lock(&shared.canaries);
         (
             Vec::from_iter(canaries.logs.clone()),
             Vec::from_iter(canaries.nodes.clone()),
@@ -85,13 +75,7 @@ async fn send_round(shared: &Arc<Shared>, deliveries: &Arc<Deliveries>, all_logs
         let turn = index + round;
         let log = logs.get(turn % count).unwrap_or(&all_logs[turn % all_logs.len()]);
         let node = nodes.get(index).copied();
-        tasks.spawn(send(
-            Arc::clone(shared),
-            Arc::clone(deliveries),
-            log.clone(),
-            node,
-            turn,
-        ));
+        tasks.spawn(send(Arc::clone(shared), log.clone(), node, turn));
     }
     while let Some(ended) = tasks.join_next().await {
         can_repeat &= matches!(ended, Ok(true));
@@ -100,20 +84,17 @@ async fn send_round(shared: &Arc<Shared>, deliveries: &Arc<Deliveries>, all_logs
 }
 
 /// Sends one canary, to `node` if given. Returns false after a failure that a retry cannot fix.
-async fn send(shared: Arc<Shared>, deliveries: Arc<Deliveries>, log: String, node: Option<usize>, turn: usize) -> bool {
+async fn send(shared: Arc<Shared>, log: String, node: Option<usize>, turn: usize) -> bool {
     let Some(load) = shared.loads.iter().find(|load| load.class == Class::Put) else {
         return false;
     };
-    let item = shared.engine.next_id();
-    lock(&deliveries.canaries).sent.insert(item, (log.clone(), node));
-    let body = payload::encode(item, usize::try_from(load.size_bytes).unwrap_or(usize::MAX));
     let route = node.map_or_else(|| Route::preferring(turn as u64), Route::pinned);
-    let (put, timeout) = (Put { item, log, body }, Duration::from_millis(load.op_timeout_ms));
+    let (put, timeout) = (shared.new_canary(&log, node), Duration::from_millis(load.op_timeout_ms));
     let attempt = tokio::time::timeout(timeout, shared.client.put(&put, &route)).await;
     let result = attempt.map(|it| it.result);
     if let Some(node) = node.filter(|_| !matches!(result, Ok(Ok(_)))) {
         // A standby never takes a put.
-        lock(&deliveries.canaries).nodes.remove(&node);
+        lock(&shared.canaries).nodes.remove(&node);
     }
     !matches!(result, Ok(Err(failure)) if !failure.retryable)
 }

@@ -46,6 +46,22 @@ fn project_rejects_settings_that_running_nodes_would_ignore() {
 }
 
 #[test]
+fn single_node_has_no_peer_plane() {
+    let parse = |nodes: u32, plane: &str| {
+        let text = format!(
+            "version: 2\nname: one\ndescription: One node.\nsystem: {{ preset: etcd, nodes: {nodes} }}\n\
+             steps: [{{ at: 1s, loss: {{ from: all, to: all, percent: 5, plane: {plane} }}, heal_after: 1s }}]\n"
+        );
+        read("s.yaml", &text).map(drop).map_err(|error| error.to_string())
+    };
+    assert!(parse(1, "peer").unwrap_err().contains("the system has only one"));
+    assert_eq!(
+        [parse(2, "peer"), parse(1, "client"), parse(1, "all")],
+        [Ok(()), Ok(()), Ok(())]
+    );
+}
+
+#[test]
 fn valid_file_parses() {
     let loaded = read("s.yaml", GOOD).unwrap_or_else(|error| panic!("{}", error.render(false)));
     let scenario = loaded.scenario;

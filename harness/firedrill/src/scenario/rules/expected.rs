@@ -73,15 +73,42 @@ pub(super) fn expectations(scenario: &Scenario, is_cluster: bool, findings: &mut
             findings.check_known(&format!("expect.{key}[{i}]"), "check", name, &known);
         }
     }
-    let systems = scenario.systems().into_iter();
-    let nodes = systems.flat_map(|(_, system)| system.topology().nodes);
-    let nodes: Vec<String> = nodes.map(|node| node.name).collect();
-    for (i, node) in scenario.expect.standby_nodes.iter().enumerate() {
-        findings.check_known(&format!("expect.standby_nodes[{i}]"), "node", node, &nodes);
-    }
+    standby_nodes(scenario, findings);
     if let Some(code) = scenario.expect.exit {
         findings.check(Exit::from_code(code).is_some(), "expect.exit", || {
             format!("`{code}` is not an exit code; see `firedrill explain exit-codes`")
+        });
+    }
+}
+
+fn standby_nodes(scenario: &Scenario, findings: &mut Findings<'_>) {
+    let (mut names, mut full_names) = (Vec::new(), Vec::new());
+    for (system, entry) in scenario.systems() {
+        for node in entry.topology().nodes {
+            full_names.push(format!("{system}/{}", node.name));
+            names.push(node.name);
+        }
+    }
+    for (i, node) in scenario.expect.standby_nodes.iter().enumerate() {
+        let path = format!("expect.standby_nodes[{i}]");
+        findings.check_known(
+            &path,
+            "node",
+            node,
+            if node.contains('/') { &full_names } else { &names },
+        );
+        let meant = Vec::from_iter(
+            names
+                .iter()
+                .zip(&full_names)
+                .filter(|it| it.0 == node)
+                .map(|it| it.1.as_str()),
+        );
+        findings.check(meant.len() <= 1, &path, || {
+            format!(
+                "several systems have a node `{node}`; write one of: {}",
+                meant.join(", ")
+            )
         });
     }
 }

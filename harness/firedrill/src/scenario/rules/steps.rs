@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use firedrill_backend::Plane;
 use firedrill_core::base::{DURATION_MAX, HumanDuration};
 
 use super::{admin::Templates, loads::named_system, selectors::reports};
-use crate::scenario::{Findings, Scenario, Step, WhenEvent, model::FAULTS_MAX};
+use crate::scenario::{Findings, Scenario, Step, SystemEntry, WhenEvent, model::FAULTS_MAX};
 
 /// Maximum steps per scenario.
 const STEPS_MAX: usize = 100;
@@ -107,10 +108,17 @@ fn one_step(scenario: &Scenario, step: &Step, path: &str, findings: &mut Finding
         });
     }
     let system = named_system(scenario, step.system.as_deref(), &format!("{path}.system"), findings);
-    if let Some(system) = system
-        && let Err(error) = step.fault.check(&system.topology())
-    {
-        findings.add(&format!("{path}.{}", info.name), error.to_string());
+    if let Some(topology) = system.map(SystemEntry::topology) {
+        let path = format!("{path}.{}", info.name);
+        if let Err(error) = step.fault.check(&topology) {
+            findings.add(&path, error.to_string());
+        } else if step.fault.plane() == Some(Plane::Peer) && topology.nodes.len() + topology.gateways.len() == 1 {
+            findings.add(
+                &path,
+                "the fault acts on the traffic between nodes, but the system has only one; add nodes, or use a fault \
+                 with `plane: client`",
+            );
+        }
     }
     for (system, command) in system.into_iter().cycle().zip(step.fault.commands()) {
         Templates::new(system).command(command, &format!("{path}.{}.command", info.name), findings);

@@ -6,7 +6,7 @@ use super::*;
 
 const SEEDS_PER_KIND: u64 = 4;
 /// Each kind of run is one fault, and one bug that it brings out or none.
-const KINDS: u64 = 52;
+const KINDS: u64 = 55;
 const TIMEOUT_MS: f64 = 500.0;
 
 /// What must follow from a run's bug.
@@ -313,6 +313,36 @@ impl Script {
                 (script.later_step, script.later_at_s) = (Some("pause_clients: { share: 0.5 }, heal_after: 12s"), 3);
                 (Bug::WaitsForCrashedNode, Passes)
             }
+            52 => {
+                let mistake = [
+                    Mistake::Twice,
+                    Mistake::AlsoInOtherInboxes,
+                    Mistake::Backwards,
+                    Mistake::SortedBySender,
+                ][(seed / KINDS % 4) as usize];
+                (script.features.read, script.order, script.topics) = (Read::History, "per_sender", 2);
+                let is_allowed = mistake == Mistake::SortedBySender;
+                (
+                    Bug::Misstores(node, mistake),
+                    if is_allowed { Passes } else { Violates("node-recovery") },
+                )
+            }
+            53 => {
+                let (mistake, order) = [
+                    (Mistake::Twice, "any"),
+                    (Mistake::AlsoInOtherInboxes, "any"),
+                    (Mistake::Backwards, "per_sender"),
+                    (Mistake::SortedBySender, "total"),
+                ][(seed / KINDS % 4) as usize];
+                (script.features.read, script.order, script.topics) = (Read::Replicas, order, 2);
+                (Bug::MisstoresOwnCopy(node, mistake), Violates("node-recovery"))
+            }
+            54 => {
+                (script.devices, script.topics) = (1, 0);
+                "disconnect: { share: 0.3 }, heal_after: 8s".clone_into(&mut script.step);
+                (script.later_step, script.later_at_s) = (Some("pause_clients: { share: 0.3 }, heal_after: 2s"), 2);
+                (Bug::None, Passes)
+            }
             kind => {
                 (script.topics, script.allows_loss) = (script.topics.max(2), false);
                 script.features.claims_atomic_fan_out = kind == 12;
@@ -375,7 +405,9 @@ impl Script {
             _ => (99, 2),
         };
         let during_crash = match self.crashes_during_pause() {
-            true => ", 'send[system:main,fault:2-crash].disconnects < 10000'",
+            true => {
+                ", 'send[system:main,fault:2-crash].disconnects < 10000', 'send[system:main,fault:1-pause_clients].disconnects < 10000'"
+            }
             false => "",
         };
         let yaml = format!(
@@ -434,6 +466,7 @@ async fn check(seed: u64) -> bool {
     if script.crashes_during_pause() {
         // The paused sessions notice the crash only after its heal.
         assert_eq!(results.budgets[3].actual.high(), Some(closed as f64), "{what}");
+        assert_eq!(results.budgets[4].actual, Measurement::count(closed as f64), "{what}");
     }
 
     let (loss, is_read) = (results.data_loss, script.features.read != Read::Missing);
@@ -473,9 +506,11 @@ async fn check(seed: u64) -> bool {
             row.worst_gap_ms
         );
     }
-    if script.bug == Bug::RefusesLoginsForPausedConsumer {
+    if script.later_step.is_some_and(|it| it.ends_with("heal_after: 2s")) {
         // The second step does not wait for the sessions that the first holds.
         assert!(outcome.summary.contains("for 2.00 s"), "{} of {what}", outcome.summary);
+    }
+    if script.bug == Bug::RefusesLoginsForPausedConsumer {
         // They are released at 4 s, and cannot log in until 16 s.
         let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
         assert!(

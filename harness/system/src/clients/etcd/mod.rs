@@ -141,6 +141,10 @@ impl Etcd {
 
 #[async_trait]
 impl OpClient for Etcd {
+    fn close_connections(&self) {
+        self.channels.close();
+    }
+
     fn shards(&self) -> Vec<String> {
         vec![GROUP.to_owned()]
     }

@@ -173,6 +173,10 @@ fn classify(error: &str) -> CallFailure {
 
 #[async_trait]
 impl OpClient for Redis {
+    fn close_connections(&self) {
+        self.pool.close_idle();
+    }
+
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
         let positions = format!("{}/places", put.log);
         let item = put.item.to_string();

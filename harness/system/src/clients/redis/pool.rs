@@ -25,6 +25,10 @@ impl pool::Connection for TcpStream {
 }
 
 impl Pool {
+    pub(super) fn close_idle(&self) {
+        self.0.close_idle();
+    }
+
     /// Sends one command and returns its reply.
     pub(super) async fn call(&self, address: SocketAddr, args: &[&[u8]]) -> Result<Value, CallFailure> {
         self.call_for(&Route::default(), address, args).await

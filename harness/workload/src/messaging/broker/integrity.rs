@@ -3,12 +3,12 @@
 //! After a node has returned, only markers may pass through it. If that node delivers each message twice, or also to another
 //! user, every marker arrives and no checker of the load objects.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{BrokenPath, PathKind},
-    plan::Order,
+    history::{BrokenPath, PathKind, ReadItem},
+    plan::{Guarantee, Order},
 };
 
 use super::{Shared, device::split, paths};
@@ -46,6 +46,30 @@ impl Integrity {
     /// Returns the markers that the system must have stored.
     pub(super) fn acknowledged(&self) -> impl Iterator<Item = Marker> {
         self.markers.values().copied().filter(|it| it.acknowledged.is_some())
+    }
+
+    /// Returns the first final marker that breaks the guarantee among the `stored` messages of `inbox`, and how it does.
+    pub(super) fn stored_defect(
+        &self,
+        guarantee: Guarantee,
+        inbox: usize,
+        stored: &[ReadItem],
+    ) -> Option<(Marker, &'static str)> {
+        let (mut seen, mut newest) = (BTreeSet::new(), BTreeMap::<usize, Nanos>::new());
+        let mut markers = stored.iter().filter_map(|it| self.markers.get(&it.item?));
+        markers.find_map(|&marker| {
+            let error = if marker.inbox != inbox {
+                Some("stored in the wrong inbox")
+            } else if !seen.insert(marker.id) {
+                (!guarantee.allows_duplicates).then_some("stored twice")
+            } else {
+                let newest = newest.entry(marker.sender).or_default();
+                *newest = marker.sent.max(*newest);
+                let is_overtaken = marker.acknowledged.is_some_and(|at| at < *newest);
+                (is_overtaken && guarantee.order != Order::Any).then_some("stored after a later message of its sender")
+            };
+            Some((marker, error?))
+        })
     }
 
     /// Judges a marker that arrived on `connection`. `sender` is the user whom the system names, if it names one.
@@ -99,13 +123,7 @@ impl Integrity {
 
 /// Records the markers that did not arrive as they were sent.
 pub(super) fn record(shared: &Shared) {
-    let mut integrity = lock(&shared.markers.integrity);
-    let (arrivals, defects) = (integrity.arrivals.len(), std::mem::take(&mut integrity.defects));
-    paths::record(
-        shared,
-        PathKind::AsSent,
-        arrivals.saturating_sub(defects.len()),
-        0,
-        defects,
-    );
+    let defects = std::mem::take(&mut lock(&shared.markers.integrity).defects);
+    // The markers that arrived are counted with their paths.
+    paths::record(shared, PathKind::AsSent, 0, 0, defects);
 }

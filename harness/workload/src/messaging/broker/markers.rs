@@ -318,7 +318,7 @@ pub(super) async fn confirm_losses(shared: Arc<Shared>) {
         }
     }
     if let late @ 1.. = pending.saturating_sub(shared.traffic.pending()) {
-        shared.warn(format!(
+        shared.engine.warn(format!(
             "{late} deliveries arrived only when their recipients logged in again, after the drain"
         ));
     }

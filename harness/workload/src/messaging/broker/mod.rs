@@ -20,7 +20,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, Event, HarnessEvent, HarnessKind, SessionsSetUp, Subject},
+    history::{Class, Event, SessionsSetUp, Subject},
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 
@@ -182,14 +182,6 @@ impl Shared {
 
     fn node_name(&self, node: Option<usize>) -> Option<&str> {
         Some(&self.client.balancer()?.names()[node?])
-    }
-
-    /// Adds a warning to the run's summary.
-    fn warn(&self, text: String) {
-        let (at, kind) = (self.engine.clock.now(), HarnessKind::Unconfirmed);
-        self.engine
-            .recorder
-            .record(Event::Harness(HarnessEvent { at, kind, text }));
     }
 
     fn intent(&self, slot: usize, class: Class, intended: Nanos) -> Intent {

@@ -329,7 +329,7 @@ fn paths_of_displaced(shared: &Shared, nodes: &[usize]) -> Vec<Path> {
         if inbox.is_topic && senders.len() > senders_per_topic(shared) {
             senders.shuffle(&mut shared.engine.streams.stream(&inbox.log));
             senders.truncate(senders_per_topic(shared));
-            shared.warn(
+            shared.engine.warn(
                 "after the load, a random sample of the topics' members sent a marker through their first node"
                     .to_owned(),
             );
@@ -367,7 +367,7 @@ async fn send_home(shared: &Shared, nodes: &[usize], mut slots: BTreeSet<usize>)
 fn sample(shared: &Shared, mut paths: Vec<Path>, what: &str) -> Vec<Path> {
     if paths.len() > PATHS_MAX {
         let count = paths.len();
-        shared.warn(format!(
+        shared.engine.warn(format!(
             "the check after the load covers a random sample of {PATHS_MAX} of the {count} {what}"
         ));
         paths.shuffle(&mut shared.engine.streams.stream(what));

@@ -9,6 +9,7 @@ use std::{
 use firedrill_core::{
     base::{Nanos, lock},
     history::{BrokenPath, PathKind, ReadBack, ReadItem},
+    plan::Order,
 };
 
 use super::{POLL_INTERVAL, Shared, integrity::Marker, markers, paths};
@@ -50,16 +51,28 @@ async fn read_with_markers(
     }
 }
 
-/// What the reads showed about the final markers. A marker whose inbox could not be read is in neither field.
+/// Returns whether the markers that both lists have are first stored in the same order.
+fn have_same_marker_order(a: &[ReadItem], b: &[ReadItem]) -> bool {
+    let ids = |list: &[ReadItem]| Vec::from_iter(list.iter().filter(|it| is_marker(it)).map(|it| it.item));
+    let common = |own: &[ReadItem], other: &[ReadItem]| {
+        let mut unseen = BTreeSet::from_iter(ids(other));
+        Vec::from_iter(ids(own).into_iter().filter(|id| unseen.remove(id)))
+    };
+    common(a, b) == common(b, a)
+}
+
+/// What the reads showed about the final markers.
 #[derive(Default)]
 struct MarkerResults {
     stored: usize,
-    missing: Vec<Marker>,
+    /// The acknowledged markers whose inbox has not been read.
+    unread: usize,
+    /// The markers that are missing or break the guarantee, and how.
+    broken: Vec<(Marker, &'static str)>,
 }
 
-/// Records the results for `count` acknowledged markers.
-fn record_markers(shared: &Shared, count: usize, MarkerResults { stored, missing }: &MarkerResults) {
-    let broken = missing.iter().map(|it| {
+fn record_markers(shared: &Shared, results: &MarkerResults) {
+    let broken = results.broken.iter().map(|(it, error)| {
         let (user, device) = shared.population.identity(it.sender);
         BrokenPath {
             inbox: shared.population.inboxes[it.inbox].log.clone(),
@@ -67,16 +80,10 @@ fn record_markers(shared: &Shared, count: usize, MarkerResults { stored, missing
             device,
             from: shared.node_name(it.node).map(str::to_owned),
             to: None,
-            error: "acknowledged but not stored".to_owned(),
+            error: (*error).to_owned(),
         }
     });
-    paths::record(
-        shared,
-        PathKind::IntoStorage,
-        *stored,
-        count - stored - missing.len(),
-        broken,
-    );
+    paths::record(shared, PathKind::IntoStorage, results.stored, results.unread, broken);
 }
 
 /// Reads and records every inbox that a load writes to. Unless the system may lose messages, the final markers must be there
@@ -90,8 +97,10 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
             expected.entry(marker.inbox).or_default().push(marker);
         }
     }
-    let count = expected.values().map(Vec::len).sum();
-    let results = Arc::new(Mutex::new(MarkerResults::default()));
+    let results = Arc::new(Mutex::new(MarkerResults {
+        unread: expected.values().map(Vec::len).sum(),
+        ..MarkerResults::default()
+    }));
     let replicas = ReplicaReader::new(&shared.engine, &shared.client);
     let deadline = shared.engine.clock.now().plus(STORE_TIMEOUT);
     let mut read_inbox = |inbox: usize| {
@@ -100,28 +109,41 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
         async move {
             let (began, count) = (shared.engine.clock.now(), expected.len());
             let found = read_with_markers(&shared, inbox, &mut expected, deadline).await;
-            if found.is_ok() {
+            let guarantee = shared.sessions.guarantee();
+            let defect = |items: &[ReadItem]| lock(&shared.markers.integrity).stored_defect(guarantee, inbox, items);
+            if let Ok(items) = &found {
                 let mut results = lock(&results);
+                results.unread -= count;
                 results.stored += count - expected.len();
-                results.missing.extend(expected);
+                let missing = expected.into_iter().map(|it| (it, "acknowledged but not stored"));
+                results.broken.extend(missing.chain(defect(items)));
             }
-            let stored = found.iter().flatten().filter_map(|it| it.item);
-            let markers = BTreeSet::from_iter(stored.filter(|id| ids.contains(id)));
+            let complete = found.is_ok();
+            let (markers, items): (Vec<_>, _) = found.into_iter().flatten().partition(is_marker);
             let mut result = ReadBack {
                 began,
                 ended: shared.engine.clock.now(),
                 system: shared.engine.system.clone(),
                 log: shared.population.inboxes[inbox].log.clone(),
-                complete: found.is_ok(),
+                complete,
                 after: None,
-                items: found.into_iter().flatten().filter(|it| !is_marker(it)).collect(),
+                items,
                 changes: Vec::new(),
             };
             let log = Log {
                 address: &shared.population.inboxes[inbox].address,
                 timeout: READ_TIMEOUT,
                 is_load: &|it| !is_marker(it),
-                markers,
+                markers: markers
+                    .iter()
+                    .filter_map(|it| it.item)
+                    .filter(|id| ids.contains(id))
+                    .collect(),
+                marker_defect: &|copy| {
+                    let is_reordered = guarantee.order == Order::Total && !have_same_marker_order(&markers, copy);
+                    let reordered = is_reordered.then_some("stored in another order than in the final read");
+                    defect(copy).map(|(_, error)| error).or(reordered)
+                },
             };
             replicas.compare(&mut result, || read(&shared, inbox), &log).await;
             result
@@ -129,10 +151,10 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
     };
     let reads = Vec::from_iter(shared.population.used_inboxes().map(|(index, _)| read_inbox(index)));
     let summary = read_back::read_logs(&shared.engine.recorder, reads).await;
-    record_markers(&shared, count, &lock(&results));
+    record_markers(&shared, &lock(&results));
     if summary.complete > 0 && summary.items == 0 {
         let text = "the driver's `read` found every inbox empty; if it cannot read inboxes, set `reads_only_logs`";
-        shared.warn(text.to_owned());
+        shared.engine.warn(text.to_owned());
     }
     summary
 }

@@ -1,0 +1,48 @@
+//! What the check after a `put`, `register` or `request` load showed: whether each node still takes each kind of traffic.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Class, CustomEvent};
+use crate::base::Nanos;
+
+/// Each kind of traffic was sent through each serving node after the load had ended. Such a pair is a path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrafficChecked {
+    /// The system.
+    pub system: String,
+    /// When the check ended.
+    pub at: Nanos,
+    /// The number of paths that work.
+    pub working: u64,
+    /// The number of paths without a result, because the system was too slow or did not answer at all.
+    pub undecided: u64,
+    /// The other paths. [`broken_traffic`](super::broken_traffic) selects those that are defects.
+    pub failed: Vec<FailedTraffic>,
+}
+
+/// A kind of traffic that a node kept refusing, or acknowledged and then mishandled.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedTraffic {
+    /// `put`, `register` or `request`.
+    pub class: Class,
+    /// The log of a put, or the shard of a register. Empty if there is neither.
+    pub key: String,
+    /// The node. `None` if the client chooses the nodes.
+    pub node: Option<String>,
+    /// The last error, such as `acknowledged but not delivered`.
+    pub error: String,
+    /// Whether this node refused it and another node took it. That is normal where only a leader takes writes.
+    pub is_taken_elsewhere: bool,
+}
+
+impl CustomEvent for TrafficChecked {
+    fn at(&self) -> Nanos {
+        self.at
+    }
+
+    fn system(&self) -> &str {
+        &self.system
+    }
+}
+
+crate::register_payload!(TrafficChecked as CustomEvent, "traffic_checked");
