@@ -5,7 +5,7 @@ use firedrill_check::{DataLoss, Verdict};
 use firedrill_core::{
     base::Exit,
     history::{
-        Class, FinalValue, History, NodeState, PathsChecked, ReplicaRead, SystemView, TrafficChecked, broken_traffic,
+        Class, FinalValue, History, NodeState, PathsChecked, ReplicaRead, SystemView, TrafficChecked, judge_traffic,
         node_results,
     },
 };
@@ -109,9 +109,10 @@ pub(crate) fn verdict_word(analysis: &RunAnalysis) -> &'static str {
 fn fails_at_end(history: &History, system: &SystemView) -> bool {
     let (mut paths, mut reads) = (system.events::<PathsChecked>(), system.events::<ReplicaRead>());
     let is_unread = |it: &ReplicaRead| it.error.is_some() && !history.plan().expect.is_standby(&system.name, &it.node);
+    let traffic = judge_traffic(history, system);
     paths.any(|it| !it.broken.is_empty() || it.undecided > 0)
         || system.events::<TrafficChecked>().any(|it| it.undecided > 0)
-        || !broken_traffic(history, system).is_empty()
+        || !(traffic.broken.is_empty() && traffic.unexplained.is_empty())
         || reads.any(|it| is_unread(it) || system.defect_of(it).is_some())
         || node_results(history, system)
             .iter()

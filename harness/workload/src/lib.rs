@@ -19,6 +19,7 @@ mod disconnect;
 pub mod dispatcher;
 pub mod engine;
 mod error;
+mod final_checks;
 pub mod items;
 pub mod messaging;
 mod meter;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use firedrill_core::history::{
     CopyDefect, ErrorCode, HarnessKind, History, NodeResult, NodeState, PathKind, Phase, ReplicaRead, SystemView,
-    TrafficChecked, broken_traffic, node_results,
+    TrafficChecked, judge_traffic, node_results,
 };
 
 use super::paths;
@@ -137,7 +137,18 @@ fn check_traffic(history: &History, system: &SystemView, tally: &mut CheckAccumu
         return;
     };
     tally.add_assertions(checked.working);
-    for broken in broken_traffic(history, system) {
+    let verdicts = judge_traffic(history, system);
+    if let Some(refused) = verdicts.unexplained.first() {
+        tally.inconclusive(|| {
+            let (node, class) = (refused.node.as_deref().unwrap_or_default(), refused.class.name());
+            format!(
+                "after the load, {node} refuses a `{class}` ({}), and too few nodes got one before the first fault to show \
+                 whether that is normal; raise the rate or `steady_state.for`, or list the node in `expect.standby_nodes`",
+                refused.error
+            )
+        });
+    }
+    for broken in verdicts.broken {
         tally.add_assertions(1);
         tally.violated(checked.at, || {
             let key = if broken.key.is_empty() {

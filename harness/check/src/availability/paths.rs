@@ -4,7 +4,8 @@ use firedrill_core::history::{BrokenPath, History, PathKind, SystemView};
 
 use crate::{CheckAccumulator, describe};
 
-/// Adds a violation for each broken path of this kind, unless it ends at a node that may be a standby.
+/// Adds a violation for each broken path of this kind, unless the system refused its markers and one of its ends is a
+/// declared standby.
 pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tally: &mut CheckAccumulator) {
     let Some(checked) = system.paths_checked(kind) else {
         return;
@@ -16,12 +17,8 @@ pub(super) fn check(history: &History, system: &SystemView, kind: PathKind, tall
             .flatten()
             .any(|it| history.plan().expect.is_standby(&system.name, it))
     };
-    let judges_nodes = matches!(kind, PathKind::BetweenNodes | PathKind::IntoStorage);
-    for path in checked
-        .broken
-        .iter()
-        .filter(|path| !(judges_nodes && has_standby(path)))
-    {
+    let is_excused = |path: &BrokenPath| kind == PathKind::BetweenNodes && path.is_refused && has_standby(path);
+    for path in checked.broken.iter().filter(|path| !is_excused(path)) {
         tally.add_assertions(1);
         tally.violated(checked.at, || {
             let on = |node: &Option<String>| node.as_ref().map(|it| format!(" on {it}")).unwrap_or_default();

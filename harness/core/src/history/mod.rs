@@ -80,7 +80,7 @@ pub use migration::{
     Migration, MigrationChange, MigrationEnd, MigrationEvent, MigrationMove, MigrationPhase, ProgressCounts, migrations,
 };
 pub use name::Name;
-pub use nodes::{NodeResult, NodeState, RequestCounts, broken_traffic, node_results};
+pub use nodes::{NodeResult, NodeState, RequestCounts, TrafficVerdicts, judge_traffic, node_results};
 pub use paths::{BrokenPath, CopyDefect, PathKind, PathsChecked, ReplicaRead};
 pub use placement::{Move, MovePhase, Placement, ReplicaChecksums, ShardHandoff};
 pub use pods::{ClockError, PodRestart};
@@ -92,7 +92,7 @@ pub use recorder::{Recorder, RecorderLimits, Subscription};
 pub use register::{FinalValue, RegisterCall, RegisterOperation, RegisterReply};
 pub use thresholds::{min_recovered_sessions, p99_max_ms};
 pub use trace_context::{TraceContext, TraceIds};
-pub use traffic::{FailedTraffic, TrafficChecked};
+pub use traffic::{FailedTraffic, TrafficChecked, TrafficFailure};
 pub use view::{History, SessionUpdate, SystemView};
 pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
 

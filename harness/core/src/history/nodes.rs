@@ -1,7 +1,7 @@
 //! Results for each node of an external system, from the load's attempts and from health checks.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
     time::Duration,
 };
@@ -10,6 +10,7 @@ use serde::Serialize;
 
 use super::{
     BrokenPath, Class, FailedTraffic, FaultWindow, History, PathKind, Phase, ReplicaRead, SystemView, TrafficChecked,
+    TrafficFailure,
 };
 use crate::base::{Nanos, Reorder};
 
@@ -299,7 +300,8 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     let reads = system.events::<ReplicaRead>();
     let incomplete = reads.filter(|read| system.defect_of(read).is_some());
     let ends = broken.flat_map(|it| suspects(history, system, it));
-    let refusing = broken_traffic(history, system)
+    let refusing = judge_traffic(history, system)
+        .broken
         .into_iter()
         .filter_map(|it| it.node.as_deref());
     for node in ends.chain(incomplete.map(|read| read.node.as_str())).chain(refusing) {
@@ -311,35 +313,68 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     results
 }
 
-/// Returns the failures of the check after a `put`, `register` or `request` load that are defects.
+/// The failures of the check after a `put`, `register` or `request` load, without those that are normal for the system.
+#[derive(Debug, Default)]
+pub struct TrafficVerdicts<'a> {
+    /// The defects.
+    pub broken: Vec<&'a FailedTraffic>,
+    /// Refusals that may be normal. Before the first fault, the load sent that class to at most one of the serving nodes,
+    /// so it did not show whether only a leader takes it.
+    pub unexplained: Vec<&'a FailedTraffic>,
+}
+
+/// Decides which failures of the check after a `put`, `register` or `request` load are defects.
 ///
 /// A node may refuse what another node takes, unless several nodes took all of that class before the first fault. For
-/// example, a former primary may refuse writes, but a member of etcd may not. A declared standby may refuse anything.
+/// example, a former primary may refuse writes, but a member of etcd may not. A declared standby may refuse anything. No node
+/// may acknowledge a write and then mishandle it.
 #[must_use]
-pub fn broken_traffic<'a>(history: &History, system: &'a SystemView) -> Vec<&'a FailedTraffic> {
-    let mut failed = Vec::from_iter(system.events::<TrafficChecked>().flat_map(|it| &it.failed));
+pub fn judge_traffic<'a>(history: &History, system: &'a SystemView) -> TrafficVerdicts<'a> {
+    let mut verdicts = TrafficVerdicts::default();
+    let failed = Vec::from_iter(system.events::<TrafficChecked>().flat_map(|it| &it.failed));
     let Some(windows) = Windows::of(history, system).filter(|_| !failed.is_empty()) else {
-        return Vec::new();
+        return verdicts;
     };
-    let mut baselines = BTreeMap::<(Class, &str), RequestCounts>::new();
+    let mut baselines = BTreeMap::<Class, BTreeMap<&str, RequestCounts>>::new();
     let attempts = system.attempts().take_while(|it| it.intended < windows.first_fault);
     for attempt in attempts.filter(|it| it.sent >= windows.steady && it.done < windows.first_fault) {
         if let Some(node) = attempt.labels.node.as_deref() {
-            let counts = baselines.entry((attempt.labels.class, node)).or_default();
+            let counts = baselines
+                .entry(attempt.labels.class)
+                .or_default()
+                .entry(node)
+                .or_default();
             counts.sent += 1;
             counts.errors += usize::from(attempt.labels.error.is_some());
         }
     }
+    let passed_checks = system
+        .health_checks
+        .iter()
+        .filter(|it| it.error.is_none() && it.done < windows.first_fault);
+    let were_healthy = BTreeSet::from_iter(passed_checks.map(|it| &it.node)).len();
     let takes_all = |counts: &RequestCounts| counts.error_rate() <= SELECTIVE_ABOVE;
-    failed.retain(|it| {
-        let Some(node) = it.node.as_deref() else { return true };
-        let takers = baselines
-            .iter()
-            .filter(|((class, _), counts)| *class == it.class && takes_all(counts));
-        let must_take = takers.count() > 1 && baselines.get(&(it.class, node)).is_none_or(takes_all);
-        (must_take || !it.is_taken_elsewhere) && !history.plan().expect.is_standby(&system.name, node)
-    });
-    failed
+    for traffic in failed {
+        let Some(node) = traffic.node.as_deref() else {
+            verdicts.broken.push(traffic);
+            continue;
+        };
+        let baseline = baselines.entry(traffic.class).or_default();
+        let takers = baseline.values().filter(|counts| takes_all(counts)).count();
+        match traffic.failure {
+            TrafficFailure::Mishandled => verdicts.broken.push(traffic),
+            _ if history.plan().expect.is_standby(&system.name, node) => {}
+            TrafficFailure::TakenNowhere => verdicts.broken.push(traffic),
+            TrafficFailure::TakenElsewhere if takers > 1 && baseline.get(node).is_none_or(takes_all) => {
+                verdicts.broken.push(traffic);
+            }
+            TrafficFailure::TakenElsewhere if takers == baseline.len() && were_healthy > 1 => {
+                verdicts.unexplained.push(traffic);
+            }
+            TrafficFailure::TakenElsewhere => {}
+        }
+    }
+    verdicts
 }
 
 /// Returns the ends of a broken path that a fault targeted, or both ends if a fault targeted neither.

@@ -62,6 +62,8 @@ pub struct BrokenPath {
     pub to: Option<String>,
     /// Why the last marker failed, such as `acknowledged but not delivered`.
     pub error: String,
+    /// Whether the system acknowledged none of the path's markers.
+    pub is_refused: bool,
 }
 
 /// After the final read of a log, one node was asked for the same log.

@@ -16,7 +16,7 @@ pub struct TrafficChecked {
     pub working: u64,
     /// The number of paths without a result, because the system was too slow or did not answer at all.
     pub undecided: u64,
-    /// The other paths. [`broken_traffic`](super::broken_traffic) selects those that are defects.
+    /// The other paths. [`judge_traffic`](super::judge_traffic) decides which of them are defects.
     pub failed: Vec<FailedTraffic>,
 }
 
@@ -31,8 +31,20 @@ pub struct FailedTraffic {
     pub node: Option<String>,
     /// The last error, such as `acknowledged but not delivered`.
     pub error: String,
-    /// Whether this node refused it and another node took it. That is normal where only a leader takes writes.
-    pub is_taken_elsewhere: bool,
+    /// How it failed.
+    pub failure: TrafficFailure,
+}
+
+/// How a kind of traffic failed on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrafficFailure {
+    /// The node acknowledged a write, which was then lost, doubled or filed under another key.
+    Mishandled,
+    /// The node refused it, and another node took it. That is normal where only a leader takes writes.
+    TakenElsewhere,
+    /// Every node refused it.
+    TakenNowhere,
 }
 
 impl CustomEvent for TrafficChecked {

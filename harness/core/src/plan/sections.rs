@@ -81,7 +81,7 @@ pub struct Expect {
     /// Defaults to 5.
     #[schemars(range(max = 100))]
     pub bystander_loss_percent: u32,
-    /// Nodes that may refuse the load at the end of the run, such as a demoted primary. `node-recovery` ignores them.
+    /// Nodes that may refuse the load at the end of the run, such as a demoted primary. They must not lose what they acknowledge.
     /// With several systems, name the system too, as in `db/n2`.
     pub standby_nodes: Vec<String>,
     /// For a negative scenario: the expected exit code. It does not affect how the run is checked.

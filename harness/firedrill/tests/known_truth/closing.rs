@@ -13,9 +13,9 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill::{
-    base::{RunClock, lock},
+    base::{Nanos, RunClock, lock},
     check::Verdict,
-    history::{Class, ReadItem, RegisterCall, RegisterReply},
+    history::{Class, ErrorCode, ReadItem, RegisterCall, RegisterReply},
     register_system,
     scenario::{Findings, SystemEntry, SystemInfo, SystemSettings, Systems},
     workload::{
@@ -42,6 +42,12 @@ enum Bug {
     NeverAnswers,
     Drops,
     Doubles,
+    /// A broker keeps the second copy until it is asked whether it has anything left.
+    DoublesLater,
+    /// Only its own copy has the write twice.
+    DoublesInCopy,
+    /// The broker never delivers the write, and never calls itself drained.
+    HoldsBack,
     /// It also files the write under another key.
     Misfiles,
     /// Only its own copy lacks the write.
@@ -54,6 +60,14 @@ enum Bug {
     LeaderMoves,
     /// No bug: the afflicted node has never taken a put.
     IsReadOnly,
+    /// No bug: reads return the write only after 2 s.
+    StoresLate,
+    /// The first final read does not return the write yet, and later reads of that key fail.
+    StoresLateAndFails,
+    /// No bug of the system: the harness has no socket for the write.
+    HasNoSocket,
+    /// The load's puts all went to the afflicted node, which then refuses. It may be a former leader.
+    RefusesAfterTakingAll,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -76,8 +90,12 @@ impl Settings {
     }
 }
 
-/// An item, and the node whose copy lacks it.
-type Entry = (ReadItem, Option<usize>);
+/// A stored item, and the bug that applied to its write.
+struct Entry {
+    item: ReadItem,
+    bug: Bug,
+    written: Nanos,
+}
 
 struct Cluster {
     settings: Settings,
@@ -88,14 +106,24 @@ struct Cluster {
     rng: Mutex<ChaCha8Rng>,
     logs: Mutex<BTreeMap<String, Vec<Entry>>>,
     registers: Mutex<BTreeMap<String, u64>>,
+    /// The messages that the broker has yet to deliver.
+    queued: Mutex<Vec<Put>>,
+    /// Whether a read has left out a write that is stored late.
+    has_lagged: AtomicBool,
 }
 
 impl Cluster {
     /// Accepts or refuses an operation, and returns the bug that applies to it.
     async fn accept(&self, route: &Route, key: Option<usize>) -> Result<Bug, CallFailure> {
-        let (pick, own) = (self.balancer.pick(route).unwrap(), &self.settings);
+        let (own, is_over) = (&self.settings, self.is_load_over.load(Ordering::Relaxed));
+        let afflicted = Route::pinned(own.node);
+        let is_diverted = own.bug == Bug::RefusesAfterTakingAll && key.is_some() && !is_over;
+        let pick = self
+            .balancer
+            .pick(if is_diverted { &afflicted } else { route })
+            .unwrap();
+        route.set_node(&self.balancer.names()[pick.index]);
         self.clock.sleep(Duration::from_millis(1)).await;
-        let is_over = self.is_load_over.load(Ordering::Relaxed);
         let bug = match own.bug {
             Bug::LeaderMoves if key.is_some() && pick.index != usize::from(is_over) => Bug::Refuses,
             Bug::IsReadOnly if key.is_some() && pick.index == own.node => Bug::Refuses,
@@ -106,14 +134,15 @@ impl Cluster {
             _ => Bug::None,
         };
         match bug {
-            Bug::Refuses => return Err(CallFailure::refused("refused")),
+            Bug::Refuses | Bug::RefusesAfterTakingAll => return Err(CallFailure::refused("refused")),
+            Bug::HasNoSocket => return Err(CallFailure::refused(ErrorCode::NoSocket.to_string())),
             Bug::NeverAnswers => std::future::pending().await,
             _ => pick.succeeded(),
         }
         Ok(bug)
     }
 
-    fn write(&self, log: &str, put: &Put, lacked_by: Option<usize>) {
+    fn write(&self, log: &str, put: &Put, bug: Bug) {
         if self.settings.is_broker {
             return self.sink.wait()(log.to_owned(), &put.body, None);
         }
@@ -125,7 +154,8 @@ impl Cluster {
             item: Some(put.item),
             hash: payload::hash(&put.body),
         };
-        items.push((item, lacked_by));
+        let written = self.clock.now();
+        items.push(Entry { item, bug, written });
     }
 }
 
@@ -136,7 +166,11 @@ impl Consumer for Cluster {
     }
 
     async fn is_drained(&self) -> bool {
-        true
+        let mut queued = lock(&self.queued);
+        if self.settings.bug == Bug::DoublesLater {
+            queued.drain(..).for_each(|put| self.write(&put.log, &put, Bug::None));
+        }
+        queued.is_empty()
     }
 }
 
@@ -186,16 +220,13 @@ impl OpClient for Client {
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
         let (cluster, key) = (&self.0, put.log.strip_prefix("l:0-").unwrap().parse().unwrap());
         answer(cluster.accept(route, Some(key)).await.map(|bug| {
-            if bug != Bug::Drops {
-                cluster.write(
-                    &put.log,
-                    put,
-                    (bug == Bug::KeepsNoCopy).then_some(cluster.settings.node),
-                );
+            if !matches!(bug, Bug::Drops | Bug::HoldsBack) {
+                cluster.write(&put.log, put, bug);
             }
             match bug {
-                Bug::Doubles => cluster.write(&put.log, put, None),
-                Bug::Misfiles => cluster.write(&format!("l:0-{}", usize::from(key == 0)), put, None),
+                Bug::Doubles => cluster.write(&put.log, put, bug),
+                Bug::DoublesLater | Bug::HoldsBack => lock(&cluster.queued).push(put.clone()),
+                Bug::Misfiles => cluster.write(&format!("l:0-{}", usize::from(key == 0)), put, bug),
                 _ => {}
             }
             None
@@ -225,9 +256,22 @@ impl OpClient for Client {
     }
 
     async fn read_through(&self, node: usize, log: &str) -> AttemptResult<Vec<ReadItem>> {
-        let mut items = lock(&self.0.logs).get(log).cloned().unwrap_or_default();
-        items.retain(|(_, lacked_by)| *lacked_by != Some(node));
-        AttemptResult::ok(items.into_iter().map(|(item, _)| item).collect(), None)
+        let (cluster, mut items) = (&self.0, Vec::new());
+        let is_afflicted = node == cluster.settings.node;
+        for entry in lock(&cluster.logs).get(log).into_iter().flatten() {
+            let count = match entry.bug {
+                Bug::KeepsNoCopy if is_afflicted => 0,
+                Bug::DoublesInCopy if is_afflicted => 2,
+                Bug::StoresLate if cluster.clock.now().since(entry.written) < Duration::from_secs(2) => 0,
+                Bug::StoresLateAndFails if cluster.has_lagged.swap(true, Ordering::Relaxed) => {
+                    return AttemptResult::failed(CallFailure::refused("unreadable"));
+                }
+                Bug::StoresLateAndFails => 0,
+                _ => 1,
+            };
+            items.extend(std::iter::repeat_n(entry.item.clone(), count));
+        }
+        AttemptResult::ok(items, None)
     }
 
     async fn fence(&self, _: Duration) -> AttemptResult<()> {
@@ -274,6 +318,8 @@ impl Model for Settings {
             rng: Mutex::new(ChaCha8Rng::seed_from_u64(0)),
             logs: Mutex::default(),
             registers: Mutex::default(),
+            queued: Mutex::default(),
+            has_lagged: AtomicBool::new(false),
         })))
     }
 
@@ -302,49 +348,94 @@ fn scenario(class: &str, systems: &Value, loads: &[Value], expect: &Value) -> St
     scenario.to_string()
 }
 
+/// The right verdict, with a text that the summary must contain.
+#[derive(Clone, Copy)]
+enum Expected {
+    Pass,
+    Violation(&'static str),
+    Inconclusive(&'static str),
+}
+
+/// What else the scenario says.
+#[derive(Clone, Copy, PartialEq)]
+enum Variant {
+    Plain,
+    AllowsLoss,
+    /// The afflicted node is in `expect.standby_nodes`.
+    Standby,
+    /// There are too many keys to check them all.
+    ManyKeys,
+}
+
+/// The class of the load, the bug, the variant of the scenario, and the right verdict.
+const KINDS: &[(&str, Bug, Variant, Expected)] = {
+    use Expected::{Inconclusive, Pass, Violation};
+    use Variant::{AllowsLoss, ManyKeys, Plain, Standby};
+    &[
+        ("put", Bug::None, Plain, Pass),
+        ("put", Bug::AllDropSome, AllowsLoss, Pass),
+        ("put", Bug::LeaderMoves, Plain, Pass),
+        ("put", Bug::LeaderMoves, ManyKeys, Pass),
+        ("put", Bug::IsReadOnly, Plain, Pass),
+        ("put", Bug::StoresLate, Plain, Pass),
+        ("put", Bug::Refuses, Standby, Pass),
+        ("put", Bug::Refuses, Plain, Violation("(refused)")),
+        ("put", Bug::AllRefuse, Plain, Violation("(refused)")),
+        ("put", Bug::NeverAnswers, Plain, Violation("(deadline)")),
+        ("put", Bug::Drops, Plain, Violation("acknowledged but not")),
+        ("put", Bug::Drops, AllowsLoss, Violation("acknowledged but not")),
+        ("put", Bug::Drops, Standby, Violation("acknowledged but not")),
+        ("put", Bug::Doubles, Plain, Violation(" twice")),
+        ("put", Bug::DoublesLater, Plain, Violation("delivered twice")),
+        ("put", Bug::DoublesInCopy, Plain, Violation("stored twice")),
+        ("put", Bug::Misfiles, Plain, Violation("under another key")),
+        ("put", Bug::KeepsNoCopy, Plain, Violation("lacks 1 messages")),
+        ("put", Bug::HoldsBack, Plain, Inconclusive("1 pairs of a node")),
+        ("put", Bug::HasNoSocket, Plain, Inconclusive("1 pairs of a node")),
+        ("put", Bug::StoresLateAndFails, Plain, Inconclusive("could not be")),
+        ("put", Bug::RefusesAfterTakingAll, Plain, Inconclusive("too few nodes")),
+        ("register", Bug::None, Plain, Pass),
+        ("register", Bug::Refuses, Plain, Violation("(refused)")),
+        ("register", Bug::Drops, Plain, Violation("acknowledged but not stored")),
+        ("request", Bug::None, Plain, Pass),
+        ("request", Bug::Refuses, Plain, Violation("(refused)")),
+        ("request", Bug::AllRefuse, Plain, Violation("(refused)")),
+    ]
+};
+
 #[tokio::test]
 async fn each_node_must_take_each_kind_of_traffic_after_the_load() {
-    // The class, the bug, whether the guarantee allows loss, and the text of the violation.
-    let kinds = [
-        ("put", Bug::None, false, None),
-        ("put", Bug::AllDropSome, true, None),
-        ("put", Bug::LeaderMoves, false, None),
-        ("put", Bug::IsReadOnly, false, None),
-        ("put", Bug::Refuses, false, Some("(refused)")),
-        ("put", Bug::AllRefuse, false, Some("(refused)")),
-        ("put", Bug::NeverAnswers, false, Some("(deadline)")),
-        ("put", Bug::Drops, false, Some("acknowledged but not")),
-        ("put", Bug::Drops, true, Some("acknowledged but not")),
-        ("put", Bug::Doubles, false, Some(" twice")),
-        ("put", Bug::Misfiles, false, Some("under another key")),
-        ("put", Bug::KeepsNoCopy, false, Some("lacks 1 messages")),
-        ("register", Bug::None, false, None),
-        ("register", Bug::Refuses, false, Some("(refused)")),
-        ("register", Bug::Drops, false, Some("acknowledged but not stored")),
-        ("request", Bug::None, false, None),
-        ("request", Bug::Refuses, false, Some("(refused)")),
-        ("request", Bug::AllRefuse, false, Some("(refused)")),
-    ];
     let mut problems = Vec::new();
-    for seed in 0..4 * kinds.len() {
-        let (class, bug, allows_loss, violation) = kinds[seed % kinds.len()];
+    for seed in 0..4 * KINDS.len() {
+        let (class, bug, variant, expected) = KINDS[seed % KINDS.len()];
         let rng = &mut ChaCha8Rng::seed_from_u64(seed as u64);
         let members = match bug {
             Bug::LeaderMoves => 2,
             Bug::IsReadOnly => 3,
             _ => rng.random_range(2..6),
         };
-        let keys = rng.random_range(2..30);
+        let keys = if variant == Variant::ManyKeys {
+            2100
+        } else {
+            rng.random_range(2..30)
+        };
         let settings = Settings {
             members,
             node: rng.random_range(0..members),
             key: rng.random_range(0..keys),
             bug,
-            is_broker: class == "put" && bug != Bug::KeepsNoCopy && (seed / kinds.len()).is_multiple_of(2),
-            allows_loss,
+            is_broker: match bug {
+                Bug::DoublesLater | Bug::HoldsBack => true,
+                Bug::KeepsNoCopy | Bug::DoublesInCopy | Bug::StoresLate | Bug::StoresLateAndFails => false,
+                _ => class == "put" && (seed / KINDS.len()).is_multiple_of(2),
+            },
+            allows_loss: variant == Variant::AllowsLoss,
         };
         let (system, load) = system_and_load("main", class, keys, &settings);
-        let expect = json!({ "slo": Vec::from_iter(allows_loss.then_some("put.lost < 10000")) });
+        let expect = json!({
+            "slo": Vec::from_iter(settings.allows_loss.then_some("put.lost < 10000")),
+            "standby_nodes": Vec::from_iter((variant == Variant::Standby).then(|| format!("n{}", settings.node + 1))),
+        });
         let dir = tempfile::tempdir().unwrap();
         let outcome = run_scenario(
             scenario(class, &json!({ "main": system }), &[load], &expect),
@@ -353,13 +444,11 @@ async fn each_node_must_take_each_kind_of_traffic_after_the_load() {
         .await;
         let mut findings = outcome.results.as_ref().unwrap().findings.iter();
         let verdict = findings.find(|it| it.name == "node-recovery").unwrap().verdict;
-        let is_right = match violation {
-            Some(text) => {
-                verdict == Verdict::Fail
-                    && outcome.summary.contains(text)
-                    && outcome.summary.to_lowercase().contains("degraded")
-            }
-            None => outcome.exit_code == 0,
+        let says = |text: &str| outcome.summary.to_lowercase().contains(text);
+        let is_right = match expected {
+            Expected::Pass => outcome.exit_code == 0,
+            Expected::Violation(text) => verdict == Verdict::Fail && says(text) && says("degraded"),
+            Expected::Inconclusive(text) => outcome.exit_code == 5 && says(text),
         };
         problems.extend((!is_right).then(|| format!("{class} {settings:?}: {:?}", outcome.reasons)));
     }

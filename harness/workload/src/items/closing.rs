@@ -5,17 +5,18 @@
 //! sends 12 canaries: puts that are not part of the load. Each must be acknowledged, consumed and stored.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
-    sync::Arc,
+    collections::BTreeSet,
+    ops::ControlFlow,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{Class, Event, FailedTraffic, RegisterCall, RegisterReply, TrafficChecked},
+    history::{
+        Class, Event, FailedTraffic, Outcome, ReadBack, RegisterCall, RegisterReply, TrafficChecked, TrafficFailure,
+    },
 };
-use rand::seq::SliceRandom as _;
-use tokio::task::JoinSet;
 
 use super::{
     Shared,
@@ -26,19 +27,14 @@ use super::{
 use crate::{
     ReadMode, Route,
     client::{CallFailure, RegisterRequest},
+    final_checks::{self, CHECK_TIMEOUT, IN_FLIGHT_MAX, PATIENCE, REDELIVERY_PATIENCE},
     read_back::{RETRY_INTERVAL, Replica, Service},
 };
 
-/// Beyond this many canaries, a random sample of the pairs of a key and a node is checked.
+/// Beyond this many canaries, a random sample of the keys is checked. Each of those keys still goes through every node.
 const CANARIES_MAX: usize = 4000;
 /// If the system may lose writes, each path gets this many canaries, of which one must arrive.
 const LOSSY_COPIES: usize = 8;
-const IN_FLIGHT_MAX: usize = 32;
-/// The remaining paths are given up when none has made progress for this long.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a broker that does not call itself drained may take to deliver the next canary.
-const REDELIVERY_PATIENCE: Duration = Duration::from_secs(40);
-const CHECK_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// One kind of traffic through one node.
@@ -54,8 +50,9 @@ struct Path {
     state: State,
 }
 
+#[derive(Clone)]
 enum State {
-    /// The check ran out of time.
+    /// The check ran out of time, or the harness could not send.
     Undecided,
     Works,
     Refused(CallFailure),
@@ -63,10 +60,14 @@ enum State {
     Mishandled(String),
 }
 
-/// The paths of the check. It begins before the fence, and ends after the final read.
+/// The paths of the check. It begins before the fence, and ends after the final read and the last delivery.
 #[derive(Default)]
 pub(super) struct Closing {
     paths: Vec<Path>,
+    /// Whether the broker had nothing left, so that a canary that has not been delivered is lost.
+    is_delivery_over: bool,
+    /// The logs whose reads were waited for, so that a canary that has not been read is lost.
+    settled_logs: Mutex<BTreeSet<String>>,
 }
 
 impl Closing {
@@ -75,9 +76,10 @@ impl Closing {
         shared.client.close_connections();
         let mut closing = Self {
             paths: send_all(shared, paths(shared)).await,
+            ..Self::default()
         };
         if let Some(deliveries) = &shared.deliveries {
-            closing.judge_deliveries(shared, deliveries).await;
+            closing.is_delivery_over = closing.wait_until_delivered(shared, deliveries).await;
         }
         closing
     }
@@ -87,10 +89,11 @@ impl Closing {
         puts.filter(|path| matches!(path.state, State::Works))
     }
 
-    async fn judge_deliveries(&mut self, shared: &Shared, deliveries: &Deliveries) {
+    /// Waits until each path's canary is delivered, or the broker has nothing left. Returns false if neither happens.
+    async fn wait_until_delivered(&self, shared: &Shared, deliveries: &Deliveries) -> bool {
         let clock = shared.engine.clock;
         let (mut waiting, mut progressed) = (usize::MAX, clock.now());
-        let is_final = loop {
+        loop {
             let is_missing = |path: &&Path| !path.is_seen(shared, |it| it.consumed);
             let missing = self.working_puts().filter(is_missing).count();
             if missing < waiting {
@@ -98,34 +101,32 @@ impl Closing {
             }
             let quiet = clock.now().since(progressed);
             if missing == 0 || (quiet >= PATIENCE && deliveries.consumer.is_drained().await) {
-                break true;
+                return true;
             } else if quiet >= REDELIVERY_PATIENCE {
-                break false;
+                return false;
             }
-            clock
-                .sleep(if quiet < PATIENCE {
-                    POLL_INTERVAL
-                } else {
-                    RETRY_INTERVAL
-                })
-                .await;
-        };
-        for path in self.paths.iter_mut().filter(|path| path.class == Class::Put) {
-            if !is_final && matches!(path.state, State::Works) && !path.is_seen(shared, |it| it.consumed) {
-                path.state = State::Undecided;
-            }
-            path.judge(shared, "delivered", |it| it.consumed);
+            let pause = if quiet < PATIENCE {
+                POLL_INTERVAL
+            } else {
+                RETRY_INTERVAL
+            };
+            clock.sleep(pause).await;
         }
     }
 
-    /// Reads `log` again until it has the canary of each path, because a read may lag. Returns the acknowledged canaries
-    /// that the log has.
-    pub(super) async fn wait_until_stored(&self, shared: &Shared, log: &str, deadline: Nanos) -> BTreeSet<u64> {
-        let paths = Vec::from_iter(self.working_puts().filter(|path| path.key == log));
-        let clock = shared.engine.clock;
-        while paths.iter().any(|path| !path.is_seen(shared, |it| it.stored)) && clock.now() < deadline {
+    /// Repeats the final `read` of a log until the log has the canary of each path, because a read may lag. It gives up
+    /// after a read that began at the `deadline` or later. Returns the acknowledged canaries that the log has.
+    pub(super) async fn wait_until_stored(&self, shared: &Shared, read: &ReadBack, deadline: Nanos) -> BTreeSet<u64> {
+        let paths = Vec::from_iter(self.working_puts().filter(|path| path.key == read.log));
+        let (clock, mut last_read_began) = (shared.engine.clock, read.began);
+        loop {
+            if last_read_began >= deadline || paths.iter().all(|path| path.is_seen(shared, |it| it.stored)) {
+                lock(&self.settled_logs).insert(read.log.clone());
+                break;
+            }
             clock.sleep(RETRY_INTERVAL).await;
-            if shared.read_items(log).await.is_err() {
+            last_read_began = clock.now();
+            if shared.read_items(&read.log).await.is_err() {
                 break;
             }
         }
@@ -134,16 +135,26 @@ impl Closing {
         ids.filter(|id| canaries.sent[id].stored.count > 0).collect()
     }
 
-    /// Judges the canaries in the logs that have been `read`, and records the results.
-    pub(super) fn end(mut self, shared: &Shared, read: &BTreeSet<String>) {
-        for path in self.paths.iter_mut().filter(|path| read.contains(&path.key)) {
-            path.judge(shared, "stored", |it| it.stored);
+    /// Returns the state of `path` once its canaries' deliveries and reads are taken into account.
+    fn final_state(&self, shared: &Shared, path: &Path) -> State {
+        if path.class != Class::Put || !matches!(path.state, State::Works) {
+            return path.state.clone();
         }
-        let taken = self
-            .paths
-            .iter()
-            .filter(|it| matches!(it.state, State::Works | State::Mishandled(_)));
-        let taken = BTreeSet::from_iter(taken.map(|it| (it.class, &it.key)));
+        let (is_consumed, is_read) = (shared.deliveries.is_some(), shared.client.reads());
+        let is_settled = lock(&self.settled_logs).contains(&path.key);
+        let delivered = is_consumed.then(|| path.judge(shared, "delivered", |it| it.consumed, self.is_delivery_over));
+        let stored = is_read.then(|| path.judge(shared, "stored", |it| it.stored, is_settled));
+        match (delivered, stored) {
+            (Some(state @ State::Mishandled(_)), _) | (_, Some(state @ State::Mishandled(_))) => state,
+            (Some(State::Undecided), _) | (_, Some(State::Undecided)) => State::Undecided,
+            _ => State::Works,
+        }
+    }
+
+    /// Judges each path, and records the results.
+    pub(super) fn end(&self, shared: &Shared) {
+        let is_taken = |path: &&Path| matches!(path.state, State::Works | State::Mishandled(_));
+        let taken = BTreeSet::from_iter(self.paths.iter().filter(is_taken).map(|it| (it.class, &it.key)));
         let mut checked = TrafficChecked {
             system: shared.engine.system.clone(),
             at: shared.engine.clock.now(),
@@ -152,15 +163,18 @@ impl Closing {
             failed: Vec::new(),
         };
         for path in &self.paths {
-            let (error, is_taken_elsewhere) = match &path.state {
+            let (error, failure) = match self.final_state(shared, path) {
                 State::Works => {
                     checked.working += 1;
                     continue;
                 }
-                State::Mishandled(error) => (error.clone(), false),
+                State::Mishandled(error) => (error, TrafficFailure::Mishandled),
+                State::Refused(failure) if taken.contains(&(path.class, &path.key)) => {
+                    (failure.reason, TrafficFailure::TakenElsewhere)
+                }
                 // If nothing works, only a refusal by a node that had served until now is more than the load has shown.
                 State::Refused(failure) if !taken.is_empty() || (failure.definitely_failed && path.node.is_some()) => {
-                    (failure.reason.clone(), taken.contains(&(path.class, &path.key)))
+                    (failure.reason, TrafficFailure::TakenNowhere)
                 }
                 State::Refused(_) | State::Undecided => {
                     checked.undecided += 1;
@@ -172,7 +186,7 @@ impl Closing {
                 key: path.key.clone(),
                 node: path.node.as_ref().map(|it| it.name.clone()),
                 error,
-                is_taken_elsewhere,
+                failure,
             });
         }
         if !self.paths.is_empty() {
@@ -219,15 +233,8 @@ fn paths(shared: &Shared) -> Vec<Path> {
     } else {
         sender::logs(shared)
     };
-    let mut paths = of_class(Class::Put, logs);
-    let (count, most) = (paths.len(), CANARIES_MAX / copies(shared));
-    if count > most {
-        shared.engine.warn(format!(
-            "the check after the load covers a random sample of {most} of the {count} pairs of a key and a node"
-        ));
-        paths.shuffle(&mut shared.engine.streams.stream("closing"));
-        paths.truncate(most);
-    }
+    let most = (CANARIES_MAX / copies(shared) / nodes.len().max(1)).max(1);
+    let mut paths = of_class(Class::Put, final_checks::sample(&shared.engine, logs, most, "keys"));
     if client.balancer().is_some() {
         let shards = Some(client.shards()).filter(|it| !it.is_empty());
         paths.extend(of_class(Class::Register, shards.unwrap_or_else(|| vec![String::new()])));
@@ -238,45 +245,35 @@ fn paths(shared: &Shared) -> Vec<Path> {
 
 /// Tries each path at least once, and repeats the refused ones for as long as any path makes progress.
 async fn send_all(shared: &Arc<Shared>, paths: Vec<Path>) -> Vec<Path> {
-    let (clock, mut attempts, mut ended) = (shared.engine.clock, JoinSet::new(), Vec::new());
-    let (began, mut waiting) = (clock.now(), VecDeque::from(paths));
-    let mut progressed = began;
-    loop {
-        while attempts.len() < IN_FLIGHT_MAX
-            && let Some(mut path) = waiting.pop_front()
-        {
-            let is_given_up = clock.now().since(progressed) >= PATIENCE.max(3 * path.timeout);
-            if is_given_up && !matches!(path.state, State::Undecided) {
-                ended.push(path);
-            } else if clock.now().since(began) >= CHECK_TIMEOUT {
-                path.state = State::Undecided;
-                ended.push(path);
-            } else {
-                let shared = Arc::clone(shared);
-                attempts.spawn(async move {
-                    let acknowledged = path.canaries.len();
-                    path.state = path.attempt(&shared).await.unwrap_or_else(State::Refused);
-                    let works = matches!(path.state, State::Works);
-                    if !works {
-                        clock.sleep(RETRY_INTERVAL).await;
-                    }
-                    (works || path.canaries.len() > acknowledged, path)
-                });
+    let (clock, began) = (shared.engine.clock, shared.engine.clock.now());
+    let progressed = Arc::new(Mutex::new(began));
+    let patience = paths.iter().map(|path| 3 * path.timeout).fold(PATIENCE, Duration::max);
+    let is_given_up =
+        |path: &Path| matches!(path.state, State::Refused(_)) && clock.now().since(*lock(&progressed)) >= patience;
+    let may_start = |path: &Path| !is_given_up(path) && clock.now().since(began) < CHECK_TIMEOUT;
+    let attempt = |mut path: Path| {
+        let (shared, progressed) = (Arc::clone(shared), Arc::clone(&progressed));
+        async move {
+            let acknowledged = path.canaries.len();
+            path.state = path.attempt(&shared).await.unwrap_or_else(State::Refused);
+            if matches!(path.state, State::Works) || path.canaries.len() > acknowledged {
+                *lock(&progressed) = clock.now();
             }
+            if !matches!(path.state, State::Refused(_)) {
+                return ControlFlow::Break(path);
+            }
+            clock.sleep(RETRY_INTERVAL).await;
+            ControlFlow::Continue(path)
         }
-        let (has_progressed, path) = match attempts.join_next().await {
-            Some(Ok(result)) => result,
-            Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
-            None => return ended,
-        };
-        if has_progressed {
-            progressed = clock.now();
-        }
-        match path.state {
-            State::Refused(_) => waiting.push_back(path),
-            _ => ended.push(path),
+    };
+    let mut paths = final_checks::try_in_turn(paths, IN_FLIGHT_MAX, may_start, attempt).await;
+    for path in &mut paths {
+        // A shed attempt never left the harness, for example because it had no free socket.
+        if matches!(&path.state, State::Refused(failure) if failure.outcome() == Outcome::Shed || !is_given_up(path)) {
+            path.state = State::Undecided;
         }
     }
+    paths
 }
 
 impl Path {
@@ -317,17 +314,22 @@ impl Path {
         self.canaries.iter().any(|id| sightings(&canaries.sent[id]).count > 0)
     }
 
-    /// Marks a working path as mishandled if its canaries were not `delivered` or `stored` as the guarantee requires.
-    fn judge(&mut self, shared: &Shared, verb: &str, sightings: fn(&Canary) -> Sightings) {
+    /// Returns whether the canaries were `delivered` or `stored` as the guarantee requires. Unless the wait for them
+    /// `is_over`, missing canaries may still come.
+    fn judge(&self, shared: &Shared, verb: &str, sightings: fn(&Canary) -> Sightings, is_over: bool) -> State {
         let is_seen = self.is_seen(shared, sightings);
         let (canaries, guarantee) = (lock(&shared.canaries), shared.client.guarantee());
         let mut all = self.canaries.iter().map(|id| sightings(&canaries.sent[id]));
-        let error = match self.state {
-            State::Works if all.clone().any(|it| it.is_misplaced) => format!("{verb} under another key"),
-            State::Works if !is_seen => format!("acknowledged but not {verb}"),
-            State::Works if !guarantee.allows_duplicates && all.any(|it| it.count > 1) => format!("{verb} twice"),
-            _ => return,
-        };
-        self.state = State::Mishandled(error);
+        if all.clone().any(|it| it.is_misplaced) {
+            State::Mishandled(format!("{verb} under another key"))
+        } else if !guarantee.allows_duplicates && all.any(|it| it.count > 1) {
+            State::Mishandled(format!("{verb} twice"))
+        } else if is_seen {
+            State::Works
+        } else if is_over {
+            State::Mishandled(format!("acknowledged but not {verb}"))
+        } else {
+            State::Undecided
+        }
     }
 }

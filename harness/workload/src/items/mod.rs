@@ -16,7 +16,7 @@ mod subscription;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -81,7 +81,7 @@ pub struct ItemWorkload {
     readers: JoinSet<()>,
     /// Whether the drain timed out. Canaries would then only wait behind the backlog.
     has_backlog: bool,
-    closing: Closing,
+    closing: Arc<Closing>,
 }
 
 struct Shared {
@@ -160,7 +160,7 @@ impl ItemWorkload {
             health_checks: JoinSet::new(),
             readers: JoinSet::new(),
             has_backlog: false,
-            closing: Closing::default(),
+            closing: Arc::default(),
         })
     }
 }
@@ -288,7 +288,7 @@ impl Workload for ItemWorkload {
     async fn fence(&mut self) -> Result<(), WorkloadError> {
         if !self.has_backlog {
             let shared = Arc::clone(&self.shared);
-            self.closing = self.executor.run(async move { Closing::begin(&shared).await }).await?;
+            self.closing = Arc::new(self.executor.run(async move { Closing::begin(&shared).await }).await?);
         }
         let shared = Arc::clone(&self.shared);
         self.executor.run(async move { shared.fence().await }).await?
@@ -297,11 +297,13 @@ impl Workload for ItemWorkload {
     async fn read_back(&mut self) -> ReadBackSummary {
         let shared = Arc::clone(&self.shared);
         // If the task ended early, report no log as complete.
-        let read = read_back(shared, std::mem::take(&mut self.closing));
+        let read = read_back(shared, Arc::clone(&self.closing));
         let summary = self.executor.run(read).await.unwrap_or_default();
         if let Some(deliveries) = &self.shared.deliveries {
             deliveries.confirm_drained().await;
         }
+        // Only now has a canary's last delivery arrived, which may be a duplicate.
+        self.closing.end(&self.shared);
         summary
     }
 
@@ -408,15 +410,13 @@ impl Shared {
     }
 }
 
-async fn read_back(shared: Arc<Shared>, closing: Closing) -> ReadBackSummary {
+async fn read_back(shared: Arc<Shared>, closing: Arc<Closing>) -> ReadBackSummary {
     registers::read_all(&shared).await;
     let replicas = ReplicaReader::new(&shared.engine, &shared.client);
     let timeout = shared.client.read_timeout(shared.puts.load(Ordering::Relaxed));
     let deadline = shared.engine.clock.now().plus(FINISH_TIMEOUT);
-    let (closing, complete) = (Arc::new(closing), Arc::new(Mutex::new(BTreeSet::new())));
     let read = |log: String| {
-        let (shared, replicas) = (Arc::clone(&shared), Arc::clone(&replicas));
-        let (closing, complete) = (Arc::clone(&closing), Arc::clone(&complete));
+        let (shared, replicas, closing) = (Arc::clone(&shared), Arc::clone(&replicas), Arc::clone(&closing));
         async move {
             let mut read = shared.read(log.clone()).await;
             if !read.complete {
@@ -427,20 +427,14 @@ async fn read_back(shared: Arc<Shared>, closing: Closing) -> ReadBackSummary {
                 address: &log,
                 timeout,
                 is_load: &|it| !lock(&shared.canaries).contains(it),
-                markers: closing.wait_until_stored(&shared, &log, deadline).await,
+                markers: closing.wait_until_stored(&shared, &read, deadline).await,
                 marker_defect: &|copy| lock(&shared.canaries).defect_in(&log, copy, allows_duplicates),
             };
             replicas.compare(&mut read, || shared.read_items(&log), &copies).await;
-            lock(&complete).insert(log.clone());
             read
         }
     };
     let logs = sender::logs(&shared).into_iter().filter(|_| shared.client.reads());
     let reads = Vec::from_iter(logs.map(read));
-    let summary = read_back::read_logs(&shared.engine.recorder, reads).await;
-    // Every read has ended, and dropped its reference.
-    if let Some(closing) = Arc::into_inner(closing) {
-        closing.end(&shared, &lock(&complete));
-    }
-    summary
+    read_back::read_logs(&shared.engine.recorder, reads).await
 }

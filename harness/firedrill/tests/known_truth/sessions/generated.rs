@@ -410,11 +410,17 @@ impl Script {
             }
             false => "",
         };
+        // A declared standby may refuse messages, but it must not lose those that it acknowledges.
+        let standby = match self.bug {
+            Bug::StopsStoring(node) | Bug::DropsLarge(node) if self.seed / KINDS % 2 == 1 => format!("n{}", node + 1),
+            _ => String::new(),
+        };
         let yaml = format!(
             "version: 2\nname: sessions\ndescription: Sessions.\nseed: {}\nsystems: {systems}\nload: {}\n\
              steady_state: {{ for: {steady}s, timeout: 30s, require: ['send.success >= {success}%', 'deliver.success >= {success}%'] }}\n\
              steps: [{{ at: 1s, system: main, {} }}, {later}]\nsettle: {{ stable_for: 1s, timeout: 20s }}\ndrain_timeout: 3s\n\
-             expect: {{ bystander_loss_percent: {bystander_loss}, slo: ['send[system:main].disconnects < 10000', 'deliver[system:main].lost < 10000', \
+             expect: {{ bystander_loss_percent: {bystander_loss}, standby_nodes: [{standby}], \
+             slo: ['send[system:main].disconnects < 10000', 'deliver[system:main].lost < 10000', \
              'send[system:main].lost {}'{during_crash}] }}\n",
             self.seed,
             json!(loads),

@@ -96,6 +96,7 @@ impl Integrity {
                 from: name(marker.node),
                 to: name(shared.node_of(slot)),
                 error: error.to_owned(),
+                is_refused: false,
             });
         }
     }

@@ -2,7 +2,8 @@
 //! message from one that is still on its way, since these systems cannot be asked for their backlog.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
     sync::{
         Arc, Mutex, Weak,
         atomic::{AtomicU64, Ordering},
@@ -14,14 +15,19 @@ use firedrill_core::{
     base::{Nanos, lock},
     history::{ConsumerDrained, Event, HealthCheck},
 };
-use tokio::{sync::watch, task::JoinSet};
+use tokio::sync::watch;
 
 use super::{
     NOT_CONNECTED, POLL_INTERVAL, Shared,
     integrity::{Integrity, Marker},
     session_number,
 };
-use crate::{Route, client::Put, payload};
+use crate::{
+    Route,
+    client::Put,
+    final_checks::{self, PATIENCE},
+    payload,
+};
 
 /// The lowest ID of a marker. No operation has such an ID.
 pub(super) const FIRST: u64 = 1 << 63;
@@ -29,8 +35,6 @@ pub(super) const FIRST: u64 = 1 << 63;
 pub(super) const QUIET: Duration = Duration::from_secs(2);
 /// How long [`confirm_losses`] waits for the logins, and for the quiet.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(15);
-/// The remaining markers are given up when none has arrived for this long.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 const IN_FLIGHT_MAX: usize = 256;
 /// If the system may lose messages, the health check after a failed one sends this many markers in each direction, so that
 /// random loss does not make a node look broken.
@@ -212,30 +216,27 @@ impl Limits {
 
 /// Tests the paths until all have worked, or until a limit is reached. Returns the paths that have not worked.
 pub(super) async fn test_all(shared: &Arc<Shared>, paths: Vec<Path>, limits: Limits) -> Vec<Path> {
-    let (clock, mut tests, mut paths) = (shared.engine.clock, JoinSet::new(), VecDeque::from(paths));
-    let began = clock.now();
-    loop {
-        while tests.len() < limits.in_flight
-            && clock.now().since(began.max(shared.markers.last_arrival())) < limits.patience
-            && clock.now() < limits.deadline
-            && let Some(mut path) = paths.pop_front()
-        {
-            let shared = Arc::clone(shared);
-            tests.spawn(async move {
-                path.error = path.test(&shared).await.err();
-                if path.error.is_some() {
-                    clock.sleep(POLL_INTERVAL * 4).await;
-                }
-                path
-            });
+    let (clock, began) = (shared.engine.clock, shared.engine.clock.now());
+    let may_start = |_: &Path| {
+        clock.now().since(began.max(shared.markers.last_arrival())) < limits.patience && clock.now() < limits.deadline
+    };
+    let test = |mut path: Path| {
+        let shared = Arc::clone(shared);
+        async move {
+            path.error = path.test(&shared).await.err();
+            if path.error.is_some() {
+                clock.sleep(POLL_INTERVAL * 4).await;
+            }
+            if path.works() {
+                ControlFlow::Break(path)
+            } else {
+                ControlFlow::Continue(path)
+            }
         }
-        match tests.join_next().await {
-            Some(Ok(path)) if path.works() => {}
-            Some(Ok(path)) => paths.push_back(path),
-            Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
-            None => return paths.into_iter().filter(|path| !path.works()).collect(),
-        }
-    }
+    };
+    let mut paths = final_checks::try_in_turn(paths, limits.in_flight, may_start, test).await;
+    paths.retain(|path| !path.works());
+    paths
 }
 
 /// Waits until no message has arrived for [`QUIET`], counted from now. Returns false at the `deadline`.

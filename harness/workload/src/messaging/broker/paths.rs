@@ -20,13 +20,11 @@ use super::{
     markers::{self, Limits, Path},
     population::Inbox,
 };
+use crate::final_checks::{self, CHECK_TIMEOUT, IN_FLIGHT_MAX, PATIENCE, REDELIVERY_PATIENCE};
 
 /// Beyond this many paths of one kind, a random sample is checked.
 const PATHS_MAX: usize = 5000;
 pub(super) const BROKEN_LISTED_MAX: usize = 1000;
-/// Few markers are in flight, so that the check does not overload a slow system.
-const IN_FLIGHT_MAX: usize = 32;
-const CHECK_TIMEOUT: Duration = Duration::from_secs(180);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The system chooses the member of a consumer group that gets a message. With this many markers for each member, a
 /// random choice misses a member once in 3,000 checks.
@@ -34,8 +32,6 @@ const MARKERS_PER_MEMBER: usize = 8;
 /// If the system must not lose messages, at least this many markers pass through each node in each direction. They find a
 /// node that drops a tenth of its messages in 99 of 100 checks.
 const MARKERS_PER_NODE: usize = 48;
-/// A marker that is not sent again may have to wait for the system's own redelivery.
-const REDELIVERY_PATIENCE: Duration = Duration::from_secs(40);
 /// If the system may lose messages, a consumer group gets this many markers for each member. A member counts as deaf if it
 /// gets none while two thirds of its share are lost.
 const LOSSY_MARKERS_PER_MEMBER: usize = 48;
@@ -87,7 +83,7 @@ pub(super) async fn check_group_members(shared: &Arc<Shared>) {
     let before = BTreeMap::from_iter(members.map(|slot| (slot, received(slot))));
     let markers = |path: &Path| copies(path, largest_group(shared, path) * LOSSY_MARKERS_PER_MEMBER);
     let markers = Vec::from_iter(paths.iter().flat_map(markers));
-    let (count, limits) = (markers.len(), limits(shared, markers::PATIENCE));
+    let (count, limits) = (markers.len(), limits(shared, PATIENCE));
     let unfinished = markers::test_all(shared, markers, limits).await;
     let mut lost = BTreeMap::<usize, Vec<&Path>>::new();
     for path in unfinished.iter().filter(|path| path.is_acknowledged) {
@@ -363,17 +359,8 @@ async fn send_home(shared: &Shared, nodes: &[usize], mut slots: BTreeSet<usize>)
     slots
 }
 
-/// Returns up to [`PATHS_MAX`] of the `paths`, chosen by the seed, and warns if it leaves any out.
-fn sample(shared: &Shared, mut paths: Vec<Path>, what: &str) -> Vec<Path> {
-    if paths.len() > PATHS_MAX {
-        let count = paths.len();
-        shared.engine.warn(format!(
-            "the check after the load covers a random sample of {PATHS_MAX} of the {count} {what}"
-        ));
-        paths.shuffle(&mut shared.engine.streams.stream(what));
-        paths.truncate(PATHS_MAX);
-    }
-    paths
+fn sample(shared: &Shared, paths: Vec<Path>, what: &str) -> Vec<Path> {
+    final_checks::sample(&shared.engine, paths, PATHS_MAX, what)
 }
 
 /// Returns the number of members of the largest consumer group that `path` leads to, or 1.
@@ -409,7 +396,7 @@ async fn check(shared: &Arc<Shared>, kind: PathKind, paths: Vec<Path>, undecided
     let mut paths = Vec::from_iter(paths.into_iter().flat_map(|path| for_each_member(shared, path)));
     paths.iter_mut().for_each(|path| path.is_final = true);
     let patience = match paths.iter().all(|path| path.resends) {
-        true => markers::PATIENCE,
+        true => PATIENCE,
         false => REDELIVERY_PATIENCE,
     };
     let (engine, count, limits) = (&shared.engine, paths.len(), limits(shared, patience));
@@ -471,5 +458,6 @@ fn describe_recipient(shared: &Shared, path: &Path, slot: usize) -> BrokenPath {
         from: node(path.sender),
         to: node(slot).filter(|_| member.group.len() == 1),
         error: path.error.clone().unwrap_or_default(),
+        is_refused: !path.is_acknowledged,
     }
 }

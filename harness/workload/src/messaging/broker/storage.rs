@@ -81,6 +81,7 @@ fn record_markers(shared: &Shared, results: &MarkerResults) {
             from: shared.node_name(it.node).map(str::to_owned),
             to: None,
             error: (*error).to_owned(),
+            is_refused: false,
         }
     });
     paths::record(shared, PathKind::IntoStorage, results.stored, results.unread, broken);
