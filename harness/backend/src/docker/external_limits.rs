@@ -56,8 +56,7 @@ impl ExternalContainer {
         let guard = guard.map_err(BackendError::os("start the guard that restores the container's limits"))?;
         let guard = guard.holding(exclusive);
         let sent = container.clock.now();
-        let updated = container.docker.update_container(&container.id, lower).await;
-        updated.map_err(failed(&*what))?;
+        container.update_limits(lower, &what).await?;
         let observed = cgroup_limits(container.pid);
         let Some(observed) = observed.filter(|observed| is_within(*observed, limits)) else {
             return Err(unconfirmed(&what, observed));

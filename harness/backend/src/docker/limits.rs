@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use bollard::models::{ContainerUpdateBody, HostConfig};
+use bollard::{
+    errors::Error,
+    models::{ContainerUpdateBody, HostConfig},
+};
 
 use super::{cgroup::read_cgroup_file, container::Container, engine::failed};
 use crate::{BackendError, NodeLimits};
@@ -13,6 +16,9 @@ pub(super) const PERIOD_US: i64 = 100_000;
 pub(super) const UNLIMITED_CPU: i64 = -1;
 /// An effectively unlimited, page-aligned memory size. Docker can raise a memory limit but not remove it.
 pub(super) const UNLIMITED_MEMORY: i64 = 1 << 60;
+/// How long a memory limit waits for the container's usage to fall below it, and how often it is tried.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
+const USAGE_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) fn quota_us(limits: NodeLimits) -> i64 {
     let percent = limits.cpu_percent.map(i64::from);
@@ -25,12 +31,36 @@ pub(super) fn memory(limits: NodeLimits) -> i64 {
 }
 
 impl Container {
+    /// Sends an update of the limits.
+    ///
+    /// On cgroup v1, the kernel refuses a memory limit below the usage that it cannot reclaim; v2 kills a process instead.
+    /// The usage may be a short peak, so the update is repeated.
+    pub(super) async fn update_limits(&self, request: ContainerUpdateBody, what: &str) -> Result<(), BackendError> {
+        let deadline = self.clock.now().plus(USAGE_TIMEOUT);
+        loop {
+            match self.docker.update_container(&self.id, request.clone()).await {
+                // Docker passes runc's text on, without a code.
+                Err(Error::DockerResponseServerError { message, .. })
+                    if message.contains("unable to set memory limit") =>
+                {
+                    if self.clock.now() >= deadline {
+                        return Err(failed(what)(format!(
+                            "the container kept using more memory than the limit for {USAGE_TIMEOUT:?}, and cgroup v1 refuses \
+                             such a limit; raise `memory_mib`, or use a host with cgroup v2 ({message})"
+                        )));
+                    }
+                    self.clock.sleep(USAGE_INTERVAL).await;
+                }
+                result => return result.map_err(failed(what)),
+            }
+        }
+    }
+
     /// Changes the container's limits from `before` to `limits`. Returns the evidence text.
     pub(super) async fn limit(&self, before: NodeLimits, limits: NodeLimits) -> Result<String, BackendError> {
         let what = format!("limit the resources of node `{}`", self.node);
         if before != limits {
-            let updated = self.docker.update_container(&self.id, update(Some(before), limits));
-            updated.await.map_err(failed(&*what))?;
+            self.update_limits(update(Some(before), limits), &what).await?;
         }
         match cgroup_limits(self.pid) {
             Some(enforced) if enforced == limits => Ok(format!("the kernel limits its container to {limits}")),
