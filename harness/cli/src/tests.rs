@@ -30,6 +30,7 @@ pub(crate) fn run_json(exit: Exit, recovery: Vec<firedrill::recovery::Row>) -> S
         exit_code: exit.code(),
         recovery,
         data_loss: None,
+        data_loss_by_system: [].into(),
         versions: [].into(),
     };
     serde_json::to_string(&result).unwrap()

@@ -98,8 +98,8 @@ pub struct Comparison {
 }
 
 /// Compares the headline metrics of two sets of runs. If `wanted` is not empty, compares only the metrics it names
-/// (without the unit suffix), and the lost writes if B loses more. The time to impact is compared only if it is wanted, because an earlier impact harms no
-/// client unless another metric is worse too.
+/// (without the unit suffix), and the lost writes if B loses more. The time to impact is compared only if it is wanted,
+/// because an earlier impact harms no client unless another metric is worse too.
 #[must_use]
 pub fn compare(a: &Readings, b: &Readings, wanted: &[String]) -> Comparison {
     let is_wanted = |key: &Key| match wanted {
@@ -511,6 +511,23 @@ mod tests {
         let mut once_never = runs(|_, _| {});
         once_never.add_run(Some(&run(&json!("never"), 0)));
         assert!(compare(&runs(|_, _| {}), &once_never, &[]).is_worse());
+    }
+
+    #[test]
+    fn smaller_loss_in_one_system_hides_no_loss_in_another() {
+        let losing = |cache: u64, db: u64| {
+            let loss = |lost| firedrill_check::DataLoss {
+                acknowledged: 500,
+                lost,
+                ..Default::default()
+            };
+            runs(|_, run| {
+                run.data_loss = Some(loss(cache + db));
+                run.data_loss_by_system = [("cache".to_owned(), loss(cache)), ("db".to_owned(), loss(db))].into();
+            })
+        };
+        assert!(compare(&losing(20, 0), &losing(10, 5), &[]).is_worse());
+        assert!(!compare(&losing(20, 0), &losing(10, 0), &[]).is_worse());
     }
 
     #[test]

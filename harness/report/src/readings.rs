@@ -10,7 +10,7 @@ use crate::run_json::RunResult;
 
 /// The metric for the time to impact, which is the only one for which higher is better.
 pub(crate) const TIME_TO_IMPACT: &str = "time_to_impact_ms";
-/// The metric for the acknowledged writes that a run lost. It covers all systems and has no class.
+/// The metric for the acknowledged writes that a system lost in a run. It has no class.
 pub(crate) const WRITES_LOST: &str = "writes_lost";
 
 /// The metrics used in statistics, with their units, in the order of the recovery table.
@@ -178,10 +178,13 @@ impl Readings {
                 self.metrics.entry(key).or_default().extend(row.column(metric));
             }
         }
-        if let Some((loss, row)) = run.data_loss.zip(run.recovery.first()) {
+        // Each system has its own reading, so that a smaller loss in a cache cannot hide a new loss in the database.
+        let only_system = run.recovery.first().filter(|_| run.data_loss_by_system.is_empty());
+        let only_system = only_system.map(|row| &row.system).zip(run.data_loss.as_ref());
+        for (system, loss) in run.data_loss_by_system.iter().chain(only_system) {
             let key = Key {
                 scenario: run.scenario.clone(),
-                system: row.system.clone(),
+                system: system.clone(),
                 fault: firedrill_recovery::RUN.to_owned(),
                 class: String::new(),
                 group: firedrill_recovery::ALL_CLIENTS.to_owned(),
@@ -281,6 +284,7 @@ pub(crate) mod tests {
             },
             exit_code,
             data_loss: None,
+            data_loss_by_system: BTreeMap::new(),
             versions: versions.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             recovery: vec![Row {
                 fault: "run".to_owned(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_check::Verdict;
+use firedrill_check::{DataLoss, Verdict};
 use firedrill_core::{
     base::{Exit, Nanos},
     history::NodeResult,
@@ -45,7 +45,10 @@ pub struct RunResult {
     /// The recovery table.
     pub recovery: Vec<Row>,
     /// The acknowledged and the lost writes. Null if data loss was not checked.
-    pub data_loss: Option<firedrill_check::DataLoss>,
+    pub data_loss: Option<DataLoss>,
+    /// The same counts for each system. Empty if there is only one system, or if data loss was not checked.
+    #[serde(default)]
+    pub data_loss_by_system: BTreeMap<String, DataLoss>,
     /// Versions of the harness and its platform.
     pub versions: BTreeMap<String, String>,
 }
@@ -54,14 +57,20 @@ impl RunResult {
     /// Extracts the result of an analysis.
     #[must_use]
     pub fn of(analysis: &RunAnalysis) -> Self {
-        let header = &analysis.history.header;
+        let (history, header) = (&analysis.history, &analysis.history.header);
+        let data_loss = crate::headline::data_loss(analysis).ok();
+        let systems = history
+            .systems
+            .values()
+            .filter(|_| data_loss.is_some() && history.systems.len() > 1);
         Self {
             scenario: header.plan.scenario.clone(),
             backend: header.plan.backend.clone(),
             verdict: analysis.verdict(),
             exit_code: analysis.exit().code(),
             recovery: analysis.rows().cloned().collect(),
-            data_loss: crate::headline::data_loss(analysis).ok(),
+            data_loss,
+            data_loss_by_system: systems.map(|it| (it.name.clone(), DataLoss::of(history, it))).collect(),
             versions: header.versions.clone(),
         }
     }
