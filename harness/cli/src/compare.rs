@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::ValueEnum;
 use firedrill_core::base::{Exit, did_you_mean};
 use firedrill_report as report;
-use firedrill_report::{BudgetVerdict, METRICS, OutageChange, OutageComparison, Readings, Scorecard};
+use firedrill_report::{METRICS, OutageChange, OutageComparison, Readings, Scorecard};
 
 use crate::{
     catalogue,
@@ -256,10 +256,15 @@ fn readings_of(runs: impl Iterator<Item = (PathBuf, Option<String>)>) -> Ended<(
         exits.push(exit_for_truncation(&run, analysis.torn.as_deref()));
         let mut result = report::RunResult::of(&analysis);
         result.scenario = name.unwrap_or(result.scenario);
-        let exceeded = analysis.budgets.iter().filter(|it| it.verdict == BudgetVerdict::Fail);
-        readings
-            .exceeded
-            .extend(exceeded.map(|it| (result.scenario.clone(), it.expr.clone())));
+        for budget in &analysis.budgets {
+            let names = budget
+                .exceeded_on
+                .iter()
+                .map(|system| format!("{} on {system}", budget.expr));
+            readings
+                .exceeded
+                .extend(names.map(|name| (result.scenario.clone(), name)));
+        }
         readings.add_run(analysis.torn.is_none().then_some(&result));
     }
     Ok((readings, Exit::worst(exits)))
@@ -393,7 +398,10 @@ mod tests {
         script.plan.expect.recovery = exprs(&["send.downtime < 1s", "send.downtime < 9s"]);
         run_in(&dir.path().join("1"), &script);
         let exceeded = Vec::from_iter(readings(dir.path()).unwrap().0.exceeded);
-        assert_eq!(exceeded, [("scripted".to_owned(), "send.downtime < 1s".to_owned())]);
+        assert_eq!(
+            exceeded,
+            [("scripted".to_owned(), "send.downtime < 1s on main".to_owned())]
+        );
     }
 
     #[test]

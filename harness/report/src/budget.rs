@@ -3,7 +3,12 @@
 #[cfg(test)]
 mod selector_tests;
 
-use std::{cell::OnceCell, collections::BTreeMap, ops::Range, time::Duration};
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
 
 use firedrill_check::DataLoss;
 use firedrill_core::{
@@ -43,6 +48,9 @@ pub struct BudgetResult {
     /// Reason for the verdict. Empty if it follows from a plain comparison.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub why: String,
+    /// The systems on which the budget was exceeded. A budget without a `system` selector applies to each system.
+    #[serde(skip)]
+    pub exceeded_on: BTreeSet<String>,
     #[serde(skip)]
     unit: Unit,
 }
@@ -88,7 +96,7 @@ fn evaluate_budget<'a>(
         .filter(|(name, _)| expr.system().is_none_or(|wanted| wanted == *name));
     // The row of a flap spans all of its bursts, which have their own rows.
     let has_bursts = |id: &str| history.faults.iter().any(|fault| fault.id == id && fault.bursts > 0);
-    let measurements: Vec<Measurement> = match expr.metric.scope {
+    let measurements: Vec<(&str, Measurement)> = match expr.metric.scope {
         Scope::Recovery => systems
             .flat_map(|(_, found)| &found.rows)
             .filter(|row| row.class == expr.class && row.group == expr.group())
@@ -104,10 +112,17 @@ fn evaluate_budget<'a>(
             .map(|(row, measurement)| {
                 // The downtime of an outage that outlasted the run is only a lower bound.
                 let is_open = expr.metric.name == "downtime" && row.time_to_recover_ms == Measurement::Never;
-                match measurement.low() {
-                    Some(low) if is_open && is_at_most(expr) == expr.holds(low) => Measurement::Unresolved,
-                    _ => measurement,
-                }
+                let is_unresolved = measurement
+                    .low()
+                    .is_some_and(|low| is_open && is_at_most(expr) == expr.holds(low));
+                (
+                    row.system.as_str(),
+                    if is_unresolved {
+                        Measurement::Unresolved
+                    } else {
+                        measurement
+                    },
+                )
             })
             .collect(),
         Scope::Service => {
@@ -115,7 +130,9 @@ fn evaluate_budget<'a>(
             let samplers = samplers.get_or_init(|| history.systems.values().map(sampler).collect());
             let systems = systems.filter_map(|(name, _)| history.systems.get(name).zip(samplers.get(name.as_str())));
             systems
-                .flat_map(|(system, sampler)| service_metrics(history, system, sampler, expr))
+                .flat_map(|(system, sampler)| {
+                    std::iter::repeat(system.name.as_str()).zip(service_metrics(history, system, sampler, expr))
+                })
                 .collect()
         }
         Scope::Operation => {
@@ -126,14 +143,18 @@ fn evaluate_budget<'a>(
             admin_operations
                 .iter()
                 .filter(is_selected)
-                .map(|it| operation_metric(it, expr))
+                .map(|it| (it.system.as_str(), operation_metric(it, expr)))
                 .collect()
         }
     };
+    let exceeded = measurements
+        .iter()
+        .filter(|(_, measurement)| evaluate(history, expr, *measurement).0 == BudgetVerdict::Fail);
+    let exceeded_on = exceeded.map(|(system, _)| (*system).to_owned()).collect();
     // The verdict ranks first: a smaller value with a wider bound may be the one that does not pass.
     let (actual, (verdict, why)) = measurements
         .into_iter()
-        .map(|measurement| (measurement, evaluate(history, expr, measurement)))
+        .map(|(_, measurement)| (measurement, evaluate(history, expr, measurement)))
         .max_by(|(a, (first, _)), (b, (second, _))| first.cmp(second).then(rank(expr, a).total_cmp(&rank(expr, b))))
         .unwrap_or_else(|| (Measurement::None, evaluate(history, expr, Measurement::None)));
     BudgetResult {
@@ -141,6 +162,7 @@ fn evaluate_budget<'a>(
         actual,
         verdict,
         why,
+        exceeded_on,
         unit: expr.metric.unit,
     }
 }

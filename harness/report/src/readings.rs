@@ -133,7 +133,8 @@ pub struct Readings {
     pub failed: usize,
     /// Number of those runs that violated a check.
     pub violated: usize,
-    /// The scenario and the text of each budget that a run exceeded. [`Readings::add_run`] does not know them.
+    /// The scenario, and the text and system of each budget that a run exceeded.
+    /// [`Readings::add_run`] does not know them.
     pub exceeded: BTreeSet<(String, String)>,
     /// The distinct values of each version field across the runs.
     pub versions: BTreeMap<String, BTreeSet<String>>,

@@ -173,3 +173,13 @@ fn baseline_takes_the_strictest_of_repeated_conditions() {
         "{baseline:?}"
     );
 }
+
+#[test]
+fn exceeded_budget_names_only_the_systems_that_exceeded_it() {
+    let analysis = two_systems();
+    for (text, expected) in [("send.success >= 99.9%", "main"), ("deliver.lost < 1", "other")] {
+        let expr = &firedrill_core::history::synthetic::exprs(&[text])[0];
+        let result = evaluate_budget(&analysis.history, &analysis.recovery, &[], &OnceCell::new(), expr);
+        assert_eq!(result.exceeded_on, [expected.to_owned()].into(), "{text}");
+    }
+}
