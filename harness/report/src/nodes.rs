@@ -22,13 +22,13 @@ pub(crate) fn rows(history: &History) -> Vec<[String; 4]> {
             name,
             it.attempts.sent.to_string(),
             it.attempts.errors.to_string(),
-            state(it),
+            state(it, history.plan().expect.is_standby(it.system, it.node)),
         ]
     };
     results(history).iter().map(row).collect()
 }
 
-fn state(result: &NodeResult<'_>) -> String {
+fn state(result: &NodeResult<'_>, is_standby: bool) -> String {
     let (sent, errors) = (result.at_end.sent, result.at_end.errors);
     let error = result.last_error.unwrap_or_default();
     if let (NodeState::Serving, Some(fault)) = (result.state, &result.still_down_at) {
@@ -36,8 +36,9 @@ fn state(result: &NodeResult<'_>) -> String {
     }
     match result.state {
         NodeState::Serving => "serving".to_owned(),
+        NodeState::Broken if is_standby => format!("not serving, as a declared standby may ({error})"),
         NodeState::Broken => format!("BROKEN: failed {errors} of its last {sent} attempts and health checks ({error})"),
-        NodeState::Degraded => "DEGRADED: it loses some messages".to_owned(),
+        NodeState::Degraded => "DEGRADED: it refuses or mishandles some traffic".to_owned(),
         NodeState::Replaced if errors == 0 => "replaced by another node".to_owned(),
         NodeState::Replaced => format!("replaced by another node ({error})"),
         NodeState::NotServing if errors == 0 => "takes no load".to_owned(),

@@ -94,7 +94,7 @@ pub(crate) struct Log<'a> {
     /// The acknowledged markers that the final read returned. Each copy must have them too.
     pub(crate) markers: BTreeSet<u64>,
     /// Describes how the markers in a copy break the guarantee, if they do.
-    pub(crate) marker_defect: &'a (dyn Fn(&[ReadItem]) -> Option<&'static str> + Sync),
+    pub(crate) marker_defect: &'a (dyn Fn(&[ReadItem]) -> Option<String> + Sync),
 }
 
 /// A node that is a member of the system at the end of a run.
@@ -276,7 +276,7 @@ impl ReplicaReader {
         };
         let others = BTreeSet::from_iter(copy.iter().filter(|it| !(log.is_load)(it)).filter_map(|it| it.item));
         result.missing_markers = log.markers.difference(&others).count();
-        result.marker_defect = (log.marker_defect)(&copy).map(str::to_owned);
+        result.marker_defect = (log.marker_defect)(&copy);
         find_differences(&read.items, copy.into_iter().filter(log.is_load), &mut result);
         Some(result)
     }

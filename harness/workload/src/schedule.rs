@@ -77,7 +77,8 @@ impl Schedule {
     }
 }
 
-fn rates(spec: &ScheduleSpec) -> Vec<f64> {
+/// Returns each rate that the schedule names, in operations per second.
+pub(crate) fn rates(spec: &ScheduleSpec) -> Vec<f64> {
     match spec {
         ScheduleSpec::Constant { per_s } | ScheduleSpec::Poisson { per_s } => vec![*per_s],
         ScheduleSpec::Ramp {

@@ -20,7 +20,7 @@ impl Checker for NodeRecovery {
     }
 
     fn description(&self) -> &'static str {
-        "every node of an external system that served before the first fault, or was added, serves after the last heal"
+        "every node of an external system that served before the first fault, or was added, serves after the last heal and still takes each kind of traffic"
     }
 
     fn policy(&self) -> Policy {

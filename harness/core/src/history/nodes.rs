@@ -34,7 +34,7 @@ pub enum NodeState {
     /// It passed its health checks after the last heal, but it refuses some of the load's traffic, or that traffic no
     /// longer passes between it and another node, or is no longer stored.
     Degraded,
-    /// It was the only serving node and another took over, as when a primary is demoted.
+    /// It was the only node that took the load and another took over, as when a primary is demoted.
     Replaced,
     /// It served neither before the first fault nor at the end.
     NotServing,
@@ -161,6 +161,8 @@ struct Node<'a> {
     attempts: RequestCounts,
     health_checks: RequestCounts,
     baseline: RequestCounts,
+    /// The same without the health checks.
+    baseline_attempts: RequestCounts,
     /// The requests of the final window.
     last: VecDeque<Request<'a>>,
     last_error: Option<&'a str>,
@@ -190,6 +192,9 @@ impl<'a> Node<'a> {
         let has_started = self.baseline.sent > 0 || request.error.is_none();
         if has_started && (windows.steady..windows.first_fault).contains(&request.sent) {
             self.baseline.add(&request);
+            if !request.health_check {
+                self.baseline_attempts.add(&request);
+            }
         }
         if request.sent >= windows.last_heal {
             if request.health_check {
@@ -247,7 +252,8 @@ impl Windows {
 pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeResult<'a>> {
     let windows = Windows::of(history, system);
     let mut results = Vec::new();
-    let mut served_before = Vec::new();
+    // Indexes into `results`.
+    let (mut served_before, mut serving_now) = (Vec::new(), Vec::new());
     let calms = Calm::all(history, system);
     for (node, mut requests) in requests_by_node(system, windows.as_ref(), &calms) {
         let (baseline, mut at_end) = (requests.baseline, RequestCounts::default());
@@ -263,8 +269,14 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             (true, true) => NodeState::Broken,
             (true, false) => NodeState::Unverified,
         };
-        if baseline.any_ok() {
+        // A follower may pass its health checks, and refuse all of the load until it is promoted.
+        let was_follower = requests.baseline_attempts.sent > 0 && !requests.baseline_attempts.any_ok();
+        let takes_load = last.iter().any(|it| !it.health_check && it.error.is_none());
+        if baseline.any_ok() && !was_follower {
             served_before.push(results.len());
+        }
+        if state == NodeState::Serving && (takes_load || !was_follower) {
+            serving_now.push(results.len());
         }
         results.push(NodeResult {
             system: &system.name,
@@ -280,7 +292,7 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     if let [primary] = served_before[..] {
         // A primary may be a standby between two faults. If no node serves, the recovery metrics show it.
         results[primary].still_down_at = None;
-        if results[primary].state != NodeState::Serving && results.iter().any(|it| it.state == NodeState::Serving) {
+        if results[primary].state != NodeState::Serving && !serving_now.is_empty() {
             results[primary].state = NodeState::Replaced;
         }
     }
@@ -326,8 +338,8 @@ pub struct TrafficVerdicts<'a> {
 /// Decides which failures of the check after a `put`, `register` or `request` load are defects.
 ///
 /// A node may refuse what another node takes, unless several nodes took all of that class before the first fault. For
-/// example, a former primary may refuse writes, but a member of etcd may not. A declared standby may refuse anything. No node
-/// may acknowledge a write and then mishandle it.
+/// example, a former primary may refuse writes, but a member of etcd may not. A declared standby may refuse what another
+/// node takes. No node may acknowledge a write and then mishandle it.
 #[must_use]
 pub fn judge_traffic<'a>(history: &History, system: &'a SystemView) -> TrafficVerdicts<'a> {
     let mut verdicts = TrafficVerdicts::default();
@@ -348,11 +360,10 @@ pub fn judge_traffic<'a>(history: &History, system: &'a SystemView) -> TrafficVe
             counts.errors += usize::from(attempt.labels.error.is_some());
         }
     }
-    let passed_checks = system
-        .health_checks
-        .iter()
-        .filter(|it| it.error.is_none() && it.done < windows.first_fault);
-    let were_healthy = BTreeSet::from_iter(passed_checks.map(|it| &it.node)).len();
+    let were_healthy = healthy_nodes(system, windows.first_fault);
+    let is_standby = |node: &str| history.plan().expect.is_standby(&system.name, node);
+    let by_primaries = failed.iter().filter(|it| !it.node.as_deref().is_some_and(is_standby));
+    let by_primaries = BTreeSet::from_iter(by_primaries.map(|it| (it.class, &it.key)));
     let takes_all = |counts: &RequestCounts| counts.error_rate() <= SELECTIVE_ABOVE;
     for traffic in failed {
         let Some(node) = traffic.node.as_deref() else {
@@ -363,8 +374,11 @@ pub fn judge_traffic<'a>(history: &History, system: &'a SystemView) -> TrafficVe
         let takers = baseline.values().filter(|counts| takes_all(counts)).count();
         match traffic.failure {
             TrafficFailure::Mishandled => verdicts.broken.push(traffic),
-            _ if history.plan().expect.is_standby(&system.name, node) => {}
+            // If only standbys serve, one of them has been promoted and must take the traffic.
+            TrafficFailure::TakenNowhere
+                if is_standby(node) && by_primaries.contains(&(traffic.class, &traffic.key)) => {}
             TrafficFailure::TakenNowhere => verdicts.broken.push(traffic),
+            TrafficFailure::TakenElsewhere if is_standby(node) => {}
             TrafficFailure::TakenElsewhere if takers > 1 && baseline.get(node).is_none_or(takes_all) => {
                 verdicts.broken.push(traffic);
             }
@@ -375,6 +389,21 @@ pub fn judge_traffic<'a>(history: &History, system: &'a SystemView) -> TrafficVe
         }
     }
     verdicts
+}
+
+/// Counts the nodes that got a request during the run, without those whose last health check before `at` had failed. A node
+/// that has never failed may have had no health check at all.
+fn healthy_nodes(system: &SystemView, at: Nanos) -> usize {
+    let attempted = system.attempt_counts().filter_map(|(labels, _)| labels.node.as_deref());
+    let refusing = system
+        .events::<TrafficChecked>()
+        .flat_map(|it| &it.failed)
+        .filter_map(|it| it.node.as_deref());
+    let mut is_healthy = BTreeMap::from_iter(attempted.chain(refusing).map(|node| (node, true)));
+    for check in system.health_checks.iter().filter(|it| it.done < at) {
+        is_healthy.insert(&check.node, check.error.is_none());
+    }
+    is_healthy.into_values().filter(|it| *it).count()
 }
 
 /// Returns the ends of a broken path that a fault targeted, or both ends if a fault targeted neither.

@@ -34,6 +34,9 @@ use serde_json::{Value, json};
 
 use crate::in_memory::{InMemory, Model, run_scenario};
 
+/// Shortly after the steady state.
+const FAILOVER: Nanos = Nanos::from_millis(4000);
+
 /// What the afflicted node does with the afflicted key. Registers and requests have no key of that kind.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 enum Bug {
@@ -58,6 +61,8 @@ enum Bug {
     AllDropSome,
     /// No bug: only the leader takes puts. After the load, another node takes over.
     LeaderMoves,
+    /// The same, but the other node takes over during the load.
+    LeaderMovesEarly,
     /// No bug: the afflicted node has never taken a put.
     IsReadOnly,
     /// No bug: reads return the write only after 2 s.
@@ -68,6 +73,17 @@ enum Bug {
     HasNoSocket,
     /// The load's puts all went to the afflicted node, which then refuses. It may be a former leader.
     RefusesAfterTakingAll,
+    /// It files the write before all others.
+    Prepends,
+    /// It keeps the register to itself.
+    SharesNothing,
+    RefusesCompareAndSet,
+    /// No bug: the system refuses items that are larger than those of the key's load.
+    LimitsSize,
+    /// No bug: the system handles one put at a time, in 100 ms.
+    IsSlow,
+    /// No bug: the broker delivers a message every 10 ms, and drops those that find 40 others waiting.
+    HasShortQueue,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -84,7 +100,11 @@ impl Settings {
     const fn guarantee(&self) -> Guarantee {
         Guarantee {
             allows_loss: self.allows_loss,
-            order: Order::Any,
+            order: if matches!(self.bug, Bug::Prepends) {
+                Order::Total
+            } else {
+                Order::Any
+            },
             ..Guarantee::STRICTEST
         }
     }
@@ -105,7 +125,10 @@ struct Cluster {
     sink: OnceLock<MessageSink>,
     rng: Mutex<ChaCha8Rng>,
     logs: Mutex<BTreeMap<String, Vec<Entry>>>,
-    registers: Mutex<BTreeMap<String, u64>>,
+    /// Each register's value, and the bug that applied to its write.
+    registers: Mutex<BTreeMap<String, (u64, Bug)>>,
+    /// When a slow system has handled the puts that it has got so far.
+    busy_until: Mutex<Nanos>,
     /// The messages that the broker has yet to deliver.
     queued: Mutex<Vec<Put>>,
     /// Whether a read has left out a write that is stored late.
@@ -126,6 +149,9 @@ impl Cluster {
         self.clock.sleep(Duration::from_millis(1)).await;
         let bug = match own.bug {
             Bug::LeaderMoves if key.is_some() && pick.index != usize::from(is_over) => Bug::Refuses,
+            Bug::LeaderMovesEarly if key.is_some() && pick.index != usize::from(self.clock.now() > FAILOVER) => {
+                Bug::Refuses
+            }
             Bug::IsReadOnly if key.is_some() && pick.index == own.node => Bug::Refuses,
             Bug::AllDropSome if is_over && lock(&self.rng).random_ratio(1, 10) => Bug::Drops,
             _ if !is_over || key.is_some_and(|key| key != own.key) => Bug::None,
@@ -142,6 +168,13 @@ impl Cluster {
         Ok(bug)
     }
 
+    /// Adds `work` to the queue of a slow system, and returns how long it takes until that work is done.
+    fn enqueue(&self, work: Duration) -> Duration {
+        let (mut busy_until, now) = (lock(&self.busy_until), self.clock.now());
+        *busy_until = now.max(*busy_until).plus(work);
+        busy_until.since(now)
+    }
+
     fn write(&self, log: &str, put: &Put, bug: Bug) {
         if self.settings.is_broker {
             return self.sink.wait()(log.to_owned(), &put.body, None);
@@ -149,13 +182,16 @@ impl Cluster {
         let mut logs = lock(&self.logs);
         let items = logs.entry(log.to_owned()).or_default();
         let item = ReadItem {
-            position: items.len() as u64 + 1,
+            position: 0,
             author: 0,
             item: Some(put.item),
             hash: payload::hash(&put.body),
         };
         let written = self.clock.now();
-        items.push(Entry { item, bug, written });
+        items.insert(
+            if bug == Bug::Prepends { 0 } else { items.len() },
+            Entry { item, bug, written },
+        );
     }
 }
 
@@ -170,7 +206,7 @@ impl Consumer for Cluster {
         if self.settings.bug == Bug::DoublesLater {
             queued.drain(..).for_each(|put| self.write(&put.log, &put, Bug::None));
         }
-        queued.is_empty()
+        queued.is_empty() && *lock(&self.busy_until) <= self.clock.now()
     }
 }
 
@@ -218,7 +254,29 @@ impl OpClient for Client {
     }
 
     async fn put(&self, put: &Put, route: &Route) -> AttemptResult<Option<u64>> {
-        let (cluster, key) = (&self.0, put.log.strip_prefix("l:0-").unwrap().parse().unwrap());
+        let (cluster, key) = (&self.0, put.log.split_once('-').unwrap().1.parse().unwrap());
+        match cluster.settings.bug {
+            Bug::LimitsSize if put.log.starts_with("l:0-") && put.body.len() > 1024 => {
+                return AttemptResult::failed(CallFailure::rejected("too large"));
+            }
+            Bug::IsSlow => cluster.clock.sleep(cluster.enqueue(Duration::from_millis(100))).await,
+            Bug::HasShortQueue => {
+                let accepted = cluster.accept(route, Some(key)).await;
+                if cluster.enqueue(Duration::ZERO) < Duration::from_millis(400) {
+                    let (wait, cluster, put) = (
+                        cluster.enqueue(Duration::from_millis(10)),
+                        Arc::clone(cluster),
+                        put.clone(),
+                    );
+                    tokio::spawn(async move {
+                        cluster.clock.sleep(wait).await;
+                        cluster.write(&put.log, &put, Bug::None);
+                    });
+                }
+                return answer(accepted.map(|_| None));
+            }
+            _ => {}
+        }
         answer(cluster.accept(route, Some(key)).await.map(|bug| {
             if !matches!(bug, Bug::Drops | Bug::HoldsBack) {
                 cluster.write(&put.log, put, bug);
@@ -240,13 +298,19 @@ impl OpClient for Client {
             _ => self.0.accept(route, None).await,
         };
         let mut registers = lock(&self.0.registers);
-        let stored = registers.get(&request.key).copied();
-        answer(accepted.map(|bug| match request.call {
-            RegisterCall::Read => RegisterReply::Value(stored),
-            RegisterCall::CompareAndSet(old, _) if stored != Some(old) => RegisterReply::Mismatch,
+        let is_afflicted =
+            route.take_node().inspect(|node| route.set_node(node)) == Some(format!("n{}", self.0.settings.node + 1));
+        let stored = registers
+            .get(&request.key)
+            .filter(|(_, bug)| *bug != Bug::SharesNothing || is_afflicted);
+        let stored = stored.map(|(value, _)| *value);
+        answer(accepted.and_then(|bug| match request.call {
+            RegisterCall::Read => Ok(RegisterReply::Value(stored)),
+            RegisterCall::CompareAndSet(..) if bug == Bug::RefusesCompareAndSet => Err(CallFailure::refused("refused")),
+            RegisterCall::CompareAndSet(old, _) if stored != Some(old) => Ok(RegisterReply::Mismatch),
             RegisterCall::Write(new) | RegisterCall::CompareAndSet(_, new) => {
-                registers.extend((bug != Bug::Drops).then(|| (request.key.clone(), new)));
-                RegisterReply::Written
+                registers.extend((bug != Bug::Drops).then(|| (request.key.clone(), (new, bug))));
+                Ok(RegisterReply::Written)
             }
         }))
     }
@@ -270,6 +334,9 @@ impl OpClient for Client {
                 _ => 1,
             };
             items.extend(std::iter::repeat_n(entry.item.clone(), count));
+        }
+        for (position, item) in (1..).zip(&mut items) {
+            item.position = position;
         }
         AttemptResult::ok(items, None)
     }
@@ -318,6 +385,7 @@ impl Model for Settings {
             rng: Mutex::new(ChaCha8Rng::seed_from_u64(0)),
             logs: Mutex::default(),
             registers: Mutex::default(),
+            busy_until: Mutex::default(),
             queued: Mutex::default(),
             has_lagged: AtomicBool::new(false),
         })))
@@ -363,6 +431,8 @@ enum Variant {
     AllowsLoss,
     /// The afflicted node is in `expect.standby_nodes`.
     Standby,
+    /// Every node is, because any of them may have been the primary.
+    AllStandbys,
     /// There are too many keys to check them all.
     ManyKeys,
 }
@@ -370,15 +440,22 @@ enum Variant {
 /// The class of the load, the bug, the variant of the scenario, and the right verdict.
 const KINDS: &[(&str, Bug, Variant, Expected)] = {
     use Expected::{Inconclusive, Pass, Violation};
-    use Variant::{AllowsLoss, ManyKeys, Plain, Standby};
+    use Variant::{AllStandbys, AllowsLoss, ManyKeys, Plain, Standby};
     &[
         ("put", Bug::None, Plain, Pass),
         ("put", Bug::AllDropSome, AllowsLoss, Pass),
         ("put", Bug::LeaderMoves, Plain, Pass),
         ("put", Bug::LeaderMoves, ManyKeys, Pass),
+        ("put", Bug::LeaderMovesEarly, Plain, Pass),
         ("put", Bug::IsReadOnly, Plain, Pass),
         ("put", Bug::StoresLate, Plain, Pass),
+        ("put", Bug::LimitsSize, Plain, Pass),
+        ("put", Bug::IsSlow, Plain, Pass),
+        ("put", Bug::HasShortQueue, AllowsLoss, Pass),
         ("put", Bug::Refuses, Standby, Pass),
+        ("put", Bug::LeaderMoves, AllStandbys, Pass),
+        ("put", Bug::AllRefuse, AllStandbys, Violation("(refused)")),
+        ("put", Bug::Prepends, Plain, Violation("stored before an earlier write")),
         ("put", Bug::Refuses, Plain, Violation("(refused)")),
         ("put", Bug::AllRefuse, Plain, Violation("(refused)")),
         ("put", Bug::NeverAnswers, Plain, Violation("(deadline)")),
@@ -397,6 +474,8 @@ const KINDS: &[(&str, Bug, Variant, Expected)] = {
         ("register", Bug::None, Plain, Pass),
         ("register", Bug::Refuses, Plain, Violation("(refused)")),
         ("register", Bug::Drops, Plain, Violation("acknowledged but not stored")),
+        ("register", Bug::SharesNothing, Plain, Violation("lacks it")),
+        ("register", Bug::RefusesCompareAndSet, Plain, Violation("(refused)")),
         ("request", Bug::None, Plain, Pass),
         ("request", Bug::Refuses, Plain, Violation("(refused)")),
         ("request", Bug::AllRefuse, Plain, Violation("(refused)")),
@@ -410,7 +489,7 @@ async fn each_node_must_take_each_kind_of_traffic_after_the_load() {
         let (class, bug, variant, expected) = KINDS[seed % KINDS.len()];
         let rng = &mut ChaCha8Rng::seed_from_u64(seed as u64);
         let members = match bug {
-            Bug::LeaderMoves => 2,
+            Bug::LeaderMoves | Bug::LeaderMovesEarly => 2,
             Bug::IsReadOnly => 3,
             _ => rng.random_range(2..6),
         };
@@ -425,23 +504,34 @@ async fn each_node_must_take_each_kind_of_traffic_after_the_load() {
             key: rng.random_range(0..keys),
             bug,
             is_broker: match bug {
-                Bug::DoublesLater | Bug::HoldsBack => true,
-                Bug::KeepsNoCopy | Bug::DoublesInCopy | Bug::StoresLate | Bug::StoresLateAndFails => false,
+                Bug::DoublesLater | Bug::HoldsBack | Bug::HasShortQueue => true,
+                Bug::IsSlow
+                | Bug::Prepends
+                | Bug::KeepsNoCopy
+                | Bug::DoublesInCopy
+                | Bug::StoresLate
+                | Bug::StoresLateAndFails => false,
                 _ => class == "put" && (seed / KINDS.len()).is_multiple_of(2),
             },
             allows_loss: variant == Variant::AllowsLoss,
         };
         let (system, load) = system_and_load("main", class, keys, &settings);
+        let mut loads = vec![load];
+        match bug {
+            Bug::IsSlow => (loads[0]["rate"], loads[0]["timeout"]) = ("5/s".into(), "1s".into()),
+            Bug::LimitsSize => {
+                loads.push(json!({ "system": "main", "put": { "keys": 2, "size": "4KiB" }, "rate": "9/s" }))
+            }
+            _ => {}
+        }
+        let is_standby =
+            |node: &usize| variant == Variant::AllStandbys || (variant == Variant::Standby && *node == settings.node);
         let expect = json!({
             "slo": Vec::from_iter(settings.allows_loss.then_some("put.lost < 10000")),
-            "standby_nodes": Vec::from_iter((variant == Variant::Standby).then(|| format!("n{}", settings.node + 1))),
+            "standby_nodes": Vec::from_iter((0..members).filter(is_standby).map(|node| format!("n{}", node + 1))),
         });
         let dir = tempfile::tempdir().unwrap();
-        let outcome = run_scenario(
-            scenario(class, &json!({ "main": system }), &[load], &expect),
-            dir.path(),
-        )
-        .await;
+        let outcome = run_scenario(scenario(class, &json!({ "main": system }), &loads, &expect), dir.path()).await;
         let mut findings = outcome.results.as_ref().unwrap().findings.iter();
         let verdict = findings.find(|it| it.name == "node-recovery").unwrap().verdict;
         let says = |text: &str| outcome.summary.to_lowercase().contains(text);

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_core::history::ReadItem;
+use firedrill_core::{
+    history::ReadItem,
+    plan::{Guarantee, Order},
+};
 
 /// The canaries sent so far, and what those before the load have yet to prove.
 #[derive(Debug, Default)]
@@ -12,26 +15,66 @@ pub(super) struct Canaries {
     /// The logs and nodes from which the consumer has received no canary.
     pub(super) logs: BTreeSet<String>,
     pub(super) nodes: BTreeSet<usize>,
+    /// For each log, the item of the load that was acknowledged last.
+    last_acknowledged: BTreeMap<String, u64>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Canary {
-    pub(super) log: String,
+    log: String,
     /// `None` if it was not sent to a particular node.
-    pub(super) node: Option<usize>,
+    node: Option<usize>,
+    /// Whether it was sent after the load had written to its log.
+    follows_load: bool,
     pub(super) consumed: Sightings,
     pub(super) stored: Sightings,
 }
 
+/// Where a canary was found among the deliveries, or in a read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sightings {
     /// How often it was seen in its own log.
     pub(super) count: usize,
     /// Whether it was seen in another log.
-    pub(super) is_misplaced: bool,
+    is_misplaced: bool,
+    /// Whether a read has it before an item that was acknowledged before the canary was sent.
+    is_early: bool,
+}
+
+impl Sightings {
+    /// Describes how the canary breaks the guarantee, in words that follow "stored" or "delivered".
+    pub(super) fn defect(self, guarantee: Guarantee) -> Option<&'static str> {
+        if self.is_misplaced {
+            Some("under another key")
+        } else if self.count > 1 && !guarantee.allows_duplicates {
+            Some("twice")
+        } else {
+            (self.is_early && guarantee.order != Order::Any).then_some("before an earlier write")
+        }
+    }
 }
 
 impl Canaries {
+    /// Adds a canary that is about to be sent.
+    pub(super) fn add(&mut self, item: u64, log: &str, node: Option<usize>) {
+        let canary = Canary {
+            log: log.to_owned(),
+            node,
+            follows_load: self.last_acknowledged.contains_key(log),
+            consumed: Sightings::default(),
+            stored: Sightings::default(),
+        };
+        self.sent.insert(item, canary);
+    }
+
+    /// Notes that a put of the load has been acknowledged.
+    pub(super) fn load_acknowledged(&mut self, item: u64, log: &str) {
+        match self.last_acknowledged.get_mut(log) {
+            Some(last) => *last = item,
+            None => drop(self.last_acknowledged.insert(log.to_owned(), item)),
+        }
+    }
+
     pub(super) fn contains(&self, found: &ReadItem) -> bool {
         found.item.is_some_and(|item| self.sent.contains_key(&item))
     }
@@ -52,33 +95,40 @@ impl Canaries {
         self.logs.is_empty() && self.nodes.is_empty()
     }
 
-    /// Returns how often each canary is among `items`.
-    fn count_in(&self, items: &[ReadItem]) -> BTreeMap<u64, usize> {
-        let mut counts = BTreeMap::new();
-        for item in items.iter().filter(|it| self.contains(it)).filter_map(|it| it.item) {
-            *counts.entry(item).or_default() += 1;
+    /// Returns the canaries among the `items` of a read of `log`.
+    fn find_in(&self, log: &str, items: &[ReadItem]) -> BTreeMap<u64, Sightings> {
+        let last = self.last_acknowledged.get(log);
+        let load_ends = last.and_then(|last| items.iter().position(|it| it.item == Some(*last)));
+        let mut found = BTreeMap::<u64, Sightings>::new();
+        for (index, item) in items.iter().enumerate() {
+            if let Some((item, canary)) = item.item.and_then(|item| self.sent.get_key_value(&item)) {
+                let sightings = found.entry(*item).or_default();
+                sightings.count += usize::from(canary.log == log);
+                sightings.is_misplaced |= canary.log != log;
+                sightings.is_early |= canary.follows_load && Some(index) < load_ends;
+            }
         }
-        counts
+        found
     }
 
     /// Notes the canaries among the `items` of a read of `log`, and removes them from the read.
     pub(super) fn take_from(&mut self, log: &str, items: &mut Vec<ReadItem>) {
-        for (item, count) in self.count_in(items) {
-            self.sent.entry(item).and_modify(|canary| match canary.log == log {
-                true => canary.stored.count = count.max(canary.stored.count),
-                false => canary.stored.is_misplaced = true,
+        for (item, found) in self.find_in(log, items) {
+            self.sent.entry(item).and_modify(|Canary { stored, .. }| {
+                stored.count = stored.count.max(found.count);
+                stored.is_misplaced |= found.is_misplaced;
+                stored.is_early |= found.is_early;
             });
         }
         items.retain(|it| !self.contains(it));
     }
 
     /// Describes how the canaries in a node's `copy` of `log` break the guarantee, if they do.
-    pub(super) fn defect_in(&self, log: &str, copy: &[ReadItem], allows_duplicates: bool) -> Option<&'static str> {
-        self.count_in(copy)
-            .into_iter()
-            .find_map(|(item, count)| match self.sent[&item].log == log {
-                true => (count > 1 && !allows_duplicates).then_some("stored twice"),
-                false => Some("stored under another key"),
-            })
+    pub(super) fn defect_in(&self, log: &str, copy: &[ReadItem], guarantee: Guarantee) -> Option<String> {
+        let defect = self
+            .find_in(log, copy)
+            .into_values()
+            .find_map(|it| it.defect(guarantee))?;
+        Some(format!("stored {defect}"))
     }
 }

@@ -29,11 +29,12 @@ use crate::{
     client::{CallFailure, RegisterRequest},
     final_checks::{self, CHECK_TIMEOUT, IN_FLIGHT_MAX, PATIENCE, REDELIVERY_PATIENCE},
     read_back::{RETRY_INTERVAL, Replica, Service},
+    schedule,
 };
 
 /// Beyond this many canaries, a random sample of the keys is checked. Each of those keys still goes through every node.
 const CANARIES_MAX: usize = 4000;
-/// If the system may lose writes, each path gets this many canaries, of which one must arrive.
+/// If the system may lose writes, each path gets up to this many canaries, of which one must arrive.
 const LOSSY_COPIES: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -45,6 +46,8 @@ struct Path {
     /// `None` if the client chooses the node.
     node: Option<Replica>,
     timeout: Duration,
+    /// The earliest time for the next attempt.
+    due: Nanos,
     /// The acknowledged canaries of a put.
     canaries: Vec<u64>,
     state: State,
@@ -155,6 +158,8 @@ impl Closing {
     pub(super) fn end(&self, shared: &Shared) {
         let is_taken = |path: &&Path| matches!(path.state, State::Works | State::Mishandled(_));
         let taken = BTreeSet::from_iter(self.paths.iter().filter(is_taken).map(|it| (it.class, &it.key)));
+        let untried = self.paths.iter().filter(|it| matches!(it.state, State::Undecided));
+        let untried = BTreeSet::from_iter(untried.map(|it| (it.class, &it.key)));
         let mut checked = TrafficChecked {
             system: shared.engine.system.clone(),
             at: shared.engine.clock.now(),
@@ -173,7 +178,10 @@ impl Closing {
                     (failure.reason, TrafficFailure::TakenElsewhere)
                 }
                 // If nothing works, only a refusal by a node that had served until now is more than the load has shown.
-                State::Refused(failure) if !taken.is_empty() || (failure.definitely_failed && path.node.is_some()) => {
+                State::Refused(failure)
+                    if !untried.contains(&(path.class, &path.key))
+                        && (!taken.is_empty() || (failure.definitely_failed && path.node.is_some())) =>
+                {
                     (failure.reason, TrafficFailure::TakenNowhere)
                 }
                 State::Refused(_) | State::Undecided => {
@@ -204,12 +212,33 @@ fn copies(shared: &Shared) -> usize {
     }
 }
 
+fn serving_nodes(shared: &Shared) -> impl Iterator<Item = Replica> + use<> {
+    let nodes = shared.client.balancer().map(Replica::all).unwrap_or_default();
+    nodes.into_iter().filter(|node| node.service == Service::Serves)
+}
+
+/// Returns how many attempts may run at once: as many as the loads send in half of their timeout. A system that keeps up
+/// with the loads answers them all in time, even if it handles one after the other.
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the cast saturates"
+)]
+fn in_flight_limit(shared: &Shared) -> usize {
+    let per_timeout = shared.loads.iter().map(|load| {
+        let lowest_rate = schedule::rates(&load.schedule)
+            .into_iter()
+            .fold(f64::INFINITY, f64::min);
+        lowest_rate * Duration::from_millis(load.op_timeout_ms).as_secs_f64()
+    });
+    ((per_timeout.sum::<f64>() / 2.0) as usize).clamp(1, IN_FLIGHT_MAX)
+}
+
 /// Returns a path for each serving node and each kind of traffic: each log, each shard of registers, and requests.
 fn paths(shared: &Shared) -> Vec<Path> {
     let client = &shared.client;
-    let is_serving = |node: &Replica| node.service == Service::Serves;
     let nodes = match client.balancer() {
-        Some(balancer) => Vec::from_iter(Replica::all(balancer).into_iter().filter(is_serving).map(Some)),
+        Some(_) => Vec::from_iter(serving_nodes(shared).map(Some)),
         None => vec![None],
     };
     let of_class = |class: Class, keys: Vec<String>| {
@@ -223,6 +252,7 @@ fn paths(shared: &Shared) -> Vec<Path> {
             key: key.clone(),
             node: node.clone(),
             timeout,
+            due: Nanos(0),
             canaries: Vec::new(),
             state: State::Undecided,
         }))
@@ -254,6 +284,7 @@ async fn send_all(shared: &Arc<Shared>, paths: Vec<Path>) -> Vec<Path> {
     let attempt = |mut path: Path| {
         let (shared, progressed) = (Arc::clone(shared), Arc::clone(&progressed));
         async move {
+            clock.sleep(path.due.since(clock.now())).await;
             let acknowledged = path.canaries.len();
             path.state = path.attempt(&shared).await.unwrap_or_else(State::Refused);
             if matches!(path.state, State::Works) || path.canaries.len() > acknowledged {
@@ -262,11 +293,11 @@ async fn send_all(shared: &Arc<Shared>, paths: Vec<Path>) -> Vec<Path> {
             if !matches!(path.state, State::Refused(_)) {
                 return ControlFlow::Break(path);
             }
-            clock.sleep(RETRY_INTERVAL).await;
+            path.due = clock.now().plus(RETRY_INTERVAL);
             ControlFlow::Continue(path)
         }
     };
-    let mut paths = final_checks::try_in_turn(paths, IN_FLIGHT_MAX, may_start, attempt).await;
+    let mut paths = final_checks::try_in_turn(paths, in_flight_limit(shared), may_start, attempt).await;
     for path in &mut paths {
         // A shed attempt never left the harness, for example because it had no free socket.
         if matches!(&path.state, State::Refused(failure) if failure.outcome() == Outcome::Shed || !is_given_up(path)) {
@@ -278,34 +309,81 @@ async fn send_all(shared: &Arc<Shared>, paths: Vec<Path>) -> Vec<Path> {
 
 impl Path {
     async fn attempt(&mut self, shared: &Shared) -> Result<State, CallFailure> {
-        let (client, node) = (&shared.client, self.node.as_ref().map(|it| it.index));
-        let route = node.map_or_else(Route::default, Route::pinned);
+        let route = self
+            .node
+            .as_ref()
+            .map_or_else(Route::default, |it| Route::pinned(it.index));
         match self.class {
-            Class::Put => {
-                while self.canaries.len() < copies(shared) {
-                    let canary = shared.new_canary(&self.key, node);
-                    route.within(self.timeout, client.put(&canary, &route)).await?;
-                    self.canaries.push(canary.item);
-                }
+            Class::Put => self.put(shared, &route).await,
+            Class::Register => self.change_register(shared, &route).await,
+            _ => route
+                .within(self.timeout, shared.client.request(&route))
+                .await
+                .map(|()| State::Works),
+        }
+    }
+
+    async fn put(&mut self, shared: &Shared, route: &Route) -> Result<State, CallFailure> {
+        let clock = shared.engine.clock;
+        while self.canaries.len() < copies(shared) && !self.is_seen(shared, |it| it.consumed) {
+            let canary = shared.new_canary(&self.key, self.node.as_ref().map(|it| it.index));
+            route.within(self.timeout, shared.client.put(&canary, route)).await?;
+            self.canaries.push(canary.item);
+            // A broker that may lose messages would drop a burst of canaries that overflows its queue.
+            let waits = shared.deliveries.is_some() && shared.client.guarantee().allows_loss;
+            let deadline = clock.now().plus(self.timeout);
+            while waits && !self.is_seen(shared, |it| it.consumed) && clock.now() < deadline {
+                clock.sleep(POLL_INTERVAL).await;
             }
-            Class::Register => {
-                // The key is new, so that no earlier attempt can still change it.
-                let value = shared.engine.next_id();
-                let Some(key) = sender::unused_register(shared, value, &self.key) else {
-                    return Ok(State::Undecided);
-                };
-                let (call, mode) = (RegisterCall::Write(value), ReadMode::Linearizable);
-                let mut request = RegisterRequest { key, call, mode };
-                route.within(self.timeout, client.register(&request, &route)).await?;
-                request.call = RegisterCall::Read;
-                let found = route.within(self.timeout, client.register(&request, &route)).await?;
-                if found != RegisterReply::Value(Some(value)) {
-                    return Ok(State::Mishandled("acknowledged but not stored".to_owned()));
-                }
-            }
-            _ => route.within(self.timeout, client.request(&route)).await?,
         }
         Ok(State::Works)
+    }
+
+    /// Writes a register, replaces its value with a compare-and-set, and reads it through every serving node.
+    async fn change_register(&self, shared: &Shared, route: &Route) -> Result<State, CallFailure> {
+        let [first, second] = [(); 2].map(|()| shared.engine.next_id());
+        // The key is new, so that no earlier attempt can still change it.
+        let Some(key) = sender::unused_register(shared, first, &self.key) else {
+            return Ok(State::Undecided);
+        };
+        self.call(shared, &key, RegisterCall::Write(first), route).await?;
+        let replaced = self
+            .call(shared, &key, RegisterCall::CompareAndSet(first, second), route)
+            .await?;
+        let expected = RegisterReply::Value(Some(second));
+        if replaced != RegisterReply::Written || self.call(shared, &key, RegisterCall::Read, route).await? != expected {
+            return Ok(State::Mishandled("acknowledged but not stored".to_owned()));
+        }
+        for other in serving_nodes(shared).filter(|it| Some(it.index) != self.node.as_ref().map(|own| own.index)) {
+            // If that node refuses the read, its own path shows the refusal.
+            let found = self
+                .call(shared, &key, RegisterCall::Read, &Route::pinned(other.index))
+                .await;
+            if found.is_ok_and(|found| found != expected) {
+                return Ok(State::Mishandled(format!(
+                    "acknowledged, but a read through {} lacks it",
+                    other.name
+                )));
+            }
+        }
+        Ok(State::Works)
+    }
+
+    async fn call(
+        &self,
+        shared: &Shared,
+        key: &str,
+        call: RegisterCall,
+        route: &Route,
+    ) -> Result<RegisterReply, CallFailure> {
+        let request = RegisterRequest {
+            key: key.to_owned(),
+            call,
+            mode: ReadMode::Linearizable,
+        };
+        route
+            .within(self.timeout, shared.client.register(&request, route))
+            .await
     }
 
     /// Returns whether one of the path's canaries has been seen in the place that `sightings` selects.
@@ -320,10 +398,8 @@ impl Path {
         let is_seen = self.is_seen(shared, sightings);
         let (canaries, guarantee) = (lock(&shared.canaries), shared.client.guarantee());
         let mut all = self.canaries.iter().map(|id| sightings(&canaries.sent[id]));
-        if all.clone().any(|it| it.is_misplaced) {
-            State::Mishandled(format!("{verb} under another key"))
-        } else if !guarantee.allows_duplicates && all.any(|it| it.count > 1) {
-            State::Mishandled(format!("{verb} twice"))
+        if let Some(defect) = all.find_map(|it| it.defect(guarantee)) {
+            State::Mishandled(format!("{verb} {defect}"))
         } else if is_seen {
             State::Works
         } else if is_over {

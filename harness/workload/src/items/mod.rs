@@ -32,11 +32,7 @@ use firedrill_core::{
 use tokio::task::JoinSet;
 
 pub use self::closures::{Closures, Failure};
-use self::{
-    canaries::{Canaries, Canary},
-    closing::Closing,
-    consumer::Deliveries,
-};
+use self::{canaries::Canaries, closing::Closing, consumer::Deliveries};
 use crate::{
     Balancer, LoadSpec, Progress, PutSettings, ReadBackSummary, RegisterSettings, UserTrackers, Workload,
     WorkloadControl, WorkloadError, WorkloadStats,
@@ -342,19 +338,16 @@ impl Shared {
         Ok(items)
     }
 
-    /// Returns a canary for `log`, which is as large as the items of the loads.
+    /// Returns a canary for `log`, which is as large as the load's items in that log.
     fn new_canary(&self, log: &str, node: Option<usize>) -> Put {
-        let (item, log) = (self.engine.next_id(), log.to_owned());
-        let puts = self.loads.iter().filter(|load| load.class == Class::Put);
-        let size = puts.map(|load| load.size_bytes).max().unwrap_or_default();
-        let canary = Canary {
-            log: log.clone(),
-            node,
-            ..Canary::default()
-        };
-        lock(&self.canaries).sent.insert(item, canary);
+        let (item, size) = (self.engine.next_id(), sender::item_size(self, log));
+        lock(&self.canaries).add(item, log, node);
         let body = payload::encode(item, usize::try_from(size).unwrap_or(usize::MAX));
-        Put { item, log, body }
+        Put {
+            item,
+            log: log.to_owned(),
+            body,
+        }
     }
 
     /// Repeats `call` for up to [`FINISH_TIMEOUT`]. The error is the reason of the last attempt.
@@ -422,13 +415,12 @@ async fn read_back(shared: Arc<Shared>, closing: Arc<Closing>) -> ReadBackSummar
             if !read.complete {
                 return read;
             }
-            let allows_duplicates = shared.client.guarantee().allows_duplicates;
             let copies = read_back::Log {
                 address: &log,
                 timeout,
                 is_load: &|it| !lock(&shared.canaries).contains(it),
                 markers: closing.wait_until_stored(&shared, &read, deadline).await,
-                marker_defect: &|copy| lock(&shared.canaries).defect_in(&log, copy, allows_duplicates),
+                marker_defect: &|copy| lock(&shared.canaries).defect_in(&log, copy, shared.client.guarantee()),
             };
             replicas.compare(&mut read, || shared.read_items(&log), &copies).await;
             read

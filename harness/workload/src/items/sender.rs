@@ -7,7 +7,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, lock},
     history::{CONSUMER, Class, ID_SET, RegisterCall, RegisterOperation, Subject},
 };
 
@@ -76,6 +76,14 @@ fn log(shared: &Shared, number: usize, key: u32) -> String {
         return ID_SET.to_owned();
     }
     format!("l:{}{number}-{key}", key_scope(&shared.loads))
+}
+
+/// Returns the size in bytes of the items that the workload writes to `log`.
+pub(super) fn item_size(shared: &Shared, log: &str) -> u64 {
+    let scope = key_scope(&shared.loads);
+    let owner = (0..shared.loads.len()).find(|number| log.starts_with(&format!("l:{scope}{number}-")));
+    let number = owner.or_else(|| Some(probing(&shared.loads)?.0));
+    shared.loads[number.unwrap_or_default()].size_bytes.into()
 }
 
 /// Returns a register of `shard` that no load uses. Each `id` gives another one.
@@ -307,7 +315,9 @@ async fn perform(shared: &Shared, intent: &Intent, call: &Call, policy: &Attempt
             // The delivery can precede the acknowledgement.
             deliveries.inspect(|it| it.expect(put, intent.intended));
             let result = engine.perform_routed(intent, policy, route, idempotent, || client.put(put, route));
-            if result.await.is_err() {
+            if result.await.is_ok() {
+                lock(&shared.canaries).load_acknowledged(put.item, &put.log);
+            } else {
                 deliveries.inspect(|it| it.forget(put.item));
             }
         }

@@ -143,7 +143,7 @@ pub(super) async fn read_all(shared: Arc<Shared>) -> ReadBackSummary {
                 marker_defect: &|copy| {
                     let is_reordered = guarantee.order == Order::Total && !have_same_marker_order(&markers, copy);
                     let reordered = is_reordered.then_some("stored in another order than in the final read");
-                    defect(copy).map(|(_, error)| error).or(reordered)
+                    defect(copy).map(|(_, error)| error).or(reordered).map(str::to_owned)
                 },
             };
             replicas.compare(&mut result, || read(&shared, inbox), &log).await;
