@@ -518,7 +518,7 @@ async fn each_node_must_take_each_kind_of_traffic_after_the_load() {
         let (system, load) = system_and_load("main", class, keys, &settings);
         let mut loads = vec![load];
         match bug {
-            Bug::IsSlow => (loads[0]["rate"], loads[0]["timeout"]) = ("5/s".into(), "1s".into()),
+            Bug::IsSlow => (loads[0]["rate"], loads[0]["timeout"]) = ("8/s".into(), "1s".into()),
             Bug::LimitsSize => {
                 loads.push(json!({ "system": "main", "put": { "keys": 2, "size": "4KiB" }, "rate": "9/s" }))
             }

@@ -16,7 +16,7 @@ pub(super) struct Canaries {
     pub(super) logs: BTreeSet<String>,
     pub(super) nodes: BTreeSet<usize>,
     /// For each log, the item of the load that was acknowledged last.
-    last_acknowledged: BTreeMap<String, u64>,
+    pub(super) last_acknowledged: BTreeMap<String, u64>,
 }
 
 #[derive(Debug)]
