@@ -48,6 +48,7 @@ struct Path {
     timeout: Duration,
     /// The earliest time for the next attempt.
     due: Nanos,
+    attempts: u32,
     /// The acknowledged canaries of a put.
     canaries: Vec<u64>,
     state: State,
@@ -253,6 +254,7 @@ fn paths(shared: &Shared) -> Vec<Path> {
             node: node.clone(),
             timeout,
             due: Nanos(0),
+            attempts: 0,
             canaries: Vec::new(),
             state: State::Undecided,
         }))
@@ -273,18 +275,18 @@ fn paths(shared: &Shared) -> Vec<Path> {
     paths
 }
 
-/// Tries each path at least once, and repeats the refused ones for as long as any path makes progress.
+/// Tries each path, and repeats the refused ones: at least once, and then for as long as any path makes progress.
 async fn send_all(shared: &Arc<Shared>, paths: Vec<Path>) -> Vec<Path> {
     let (clock, began) = (shared.engine.clock, shared.engine.clock.now());
     let progressed = Arc::new(Mutex::new(began));
     let patience = paths.iter().map(|path| 3 * path.timeout).fold(PATIENCE, Duration::max);
-    let is_given_up =
-        |path: &Path| matches!(path.state, State::Refused(_)) && clock.now().since(*lock(&progressed)) >= patience;
+    let is_given_up = |path: &Path| path.attempts > 1 && clock.now().since(*lock(&progressed)) >= patience;
     let may_start = |path: &Path| !is_given_up(path) && clock.now().since(began) < CHECK_TIMEOUT;
     let attempt = |mut path: Path| {
         let (shared, progressed) = (Arc::clone(shared), Arc::clone(&progressed));
         async move {
             clock.sleep(path.due.since(clock.now())).await;
+            path.attempts += 1;
             let acknowledged = path.canaries.len();
             path.state = path.attempt(&shared).await.unwrap_or_else(State::Refused);
             if matches!(path.state, State::Works) || path.canaries.len() > acknowledged {
