@@ -75,6 +75,10 @@ enum Bug {
     RefusesAfterTakingAll,
     /// It files the write before all others.
     Prepends,
+    /// It passes on the first write only after the second.
+    Swaps,
+    /// It drops every second write.
+    DropsSecond,
     /// It keeps the register to itself.
     SharesNothing,
     RefusesCompareAndSet,
@@ -94,17 +98,14 @@ struct Settings {
     bug: Bug,
     is_broker: bool,
     allows_loss: bool,
+    is_ordered: bool,
 }
 
 impl Settings {
     const fn guarantee(&self) -> Guarantee {
         Guarantee {
             allows_loss: self.allows_loss,
-            order: if matches!(self.bug, Bug::Prepends) {
-                Order::Total
-            } else {
-                Order::Any
-            },
+            order: if self.is_ordered { Order::Total } else { Order::Any },
             ..Guarantee::STRICTEST
         }
     }
@@ -131,6 +132,8 @@ struct Cluster {
     busy_until: Mutex<Nanos>,
     /// The messages that the broker has yet to deliver.
     queued: Mutex<Vec<Put>>,
+    /// The previous write of the afflicted key through the afflicted node.
+    previous: Mutex<Option<Put>>,
     /// Whether a read has left out a write that is stored late.
     has_lagged: AtomicBool,
 }
@@ -278,10 +281,21 @@ impl OpClient for Client {
             _ => {}
         }
         answer(cluster.accept(route, Some(key)).await.map(|bug| {
-            if !matches!(bug, Bug::Drops | Bug::HoldsBack) {
+            let is_paired = matches!(bug, Bug::Swaps | Bug::DropsSecond);
+            let first = is_paired
+                .then(|| lock(&cluster.previous).replace(put.clone()))
+                .flatten();
+            let is_written = match bug {
+                Bug::Drops | Bug::HoldsBack => false,
+                Bug::Swaps => first.is_some(),
+                Bug::DropsSecond => first.is_none(),
+                _ => true,
+            };
+            if is_written {
                 cluster.write(&put.log, put, bug);
             }
             match bug {
+                Bug::Swaps => first.iter().for_each(|first| cluster.write(&put.log, first, bug)),
                 Bug::Doubles => cluster.write(&put.log, put, bug),
                 Bug::DoublesLater | Bug::HoldsBack => lock(&cluster.queued).push(put.clone()),
                 Bug::Misfiles => cluster.write(&format!("l:0-{}", usize::from(key == 0)), put, bug),
@@ -387,6 +401,7 @@ impl Model for Settings {
             registers: Mutex::default(),
             busy_until: Mutex::default(),
             queued: Mutex::default(),
+            previous: Mutex::default(),
             has_lagged: AtomicBool::new(false),
         })))
     }
@@ -455,7 +470,9 @@ const KINDS: &[(&str, Bug, Variant, Expected)] = {
         ("put", Bug::Refuses, Standby, Pass),
         ("put", Bug::LeaderMoves, AllStandbys, Pass),
         ("put", Bug::AllRefuse, AllStandbys, Violation("(refused)")),
-        ("put", Bug::Prepends, Plain, Violation("stored before an earlier write")),
+        ("put", Bug::Prepends, Plain, Violation("stored out of order")),
+        ("put", Bug::Swaps, Plain, Violation(" out of order")),
+        ("put", Bug::DropsSecond, Plain, Violation("acknowledged but not")),
         ("put", Bug::Refuses, Plain, Violation("(refused)")),
         ("put", Bug::AllRefuse, Plain, Violation("(refused)")),
         ("put", Bug::NeverAnswers, Plain, Violation("(deadline)")),
@@ -514,6 +531,12 @@ async fn each_node_must_take_each_kind_of_traffic_after_the_load() {
                 _ => class == "put" && (seed / KINDS.len()).is_multiple_of(2),
             },
             allows_loss: variant == Variant::AllowsLoss,
+            is_ordered: match bug {
+                Bug::Prepends | Bug::Swaps | Bug::DropsSecond => true,
+                // The expected text counts the canaries.
+                Bug::KeepsNoCopy => false,
+                _ => seed / KINDS.len() >= 2,
+            },
         };
         let (system, load) = system_and_load("main", class, keys, &settings);
         let mut loads = vec![load];
@@ -554,6 +577,7 @@ async fn standby_of_one_system_excuses_no_node_of_another() {
         bug,
         is_broker: false,
         allows_loss: false,
+        is_ordered: false,
     };
     let (db, db_load) = system_and_load("db", "request", 0, &settings(Bug::None));
     let (app, app_load) = system_and_load("app", "request", 0, &settings(Bug::Refuses));

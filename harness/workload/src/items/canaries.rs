@@ -26,6 +26,8 @@ pub(super) struct Canary {
     node: Option<usize>,
     /// Whether it was sent after the load had written to its log.
     follows_load: bool,
+    /// The canaries that were sent along the same path after this canary was acknowledged.
+    successors: Vec<u64>,
     pub(super) consumed: Sightings,
     pub(super) stored: Sightings,
 }
@@ -37,8 +39,8 @@ pub(super) struct Sightings {
     pub(super) count: usize,
     /// Whether it was seen in another log.
     is_misplaced: bool,
-    /// Whether a read has it before an item that was acknowledged before the canary was sent.
-    is_early: bool,
+    /// Whether it was seen before the load's last item, or after one of its successors.
+    is_out_of_order: bool,
 }
 
 impl Sightings {
@@ -49,7 +51,7 @@ impl Sightings {
         } else if self.count > 1 && !guarantee.allows_duplicates {
             Some("twice")
         } else {
-            (self.is_early && guarantee.order != Order::Any).then_some("before an earlier write")
+            (self.is_out_of_order && guarantee.order != Order::Any).then_some("out of order")
         }
     }
 }
@@ -61,10 +63,18 @@ impl Canaries {
             log: log.to_owned(),
             node,
             follows_load: self.last_acknowledged.contains_key(log),
+            successors: Vec::new(),
             consumed: Sightings::default(),
             stored: Sightings::default(),
         };
         self.sent.insert(item, canary);
+    }
+
+    /// Notes that `item` is about to be sent after the `acknowledged` canaries, so it must not overtake them.
+    pub(super) fn order(&mut self, acknowledged: &[u64], item: u64) {
+        for earlier in acknowledged {
+            self.sent.entry(*earlier).and_modify(|it| it.successors.push(item));
+        }
     }
 
     /// Notes that a put of the load has been acknowledged.
@@ -81,9 +91,13 @@ impl Canaries {
 
     /// Notes a delivery from `log`, and returns whether it was a canary's.
     pub(super) fn delivered(&mut self, item: u64, log: &str) -> bool {
+        let mut successors = self.sent.get(&item).into_iter().flat_map(|it| &it.successors);
+        let is_overtaken = successors.any(|later| self.sent[later].consumed.count > 0);
         let Some(canary) = self.sent.get_mut(&item) else {
             return false;
         };
+        // A redelivery may come at any time.
+        canary.consumed.is_out_of_order |= is_overtaken && canary.consumed.count == 0;
         canary.consumed.count += usize::from(canary.log == log);
         canary.consumed.is_misplaced |= canary.log != log;
         self.logs.remove(&canary.log);
@@ -102,10 +116,12 @@ impl Canaries {
         let mut found = BTreeMap::<u64, Sightings>::new();
         for (index, item) in items.iter().enumerate() {
             if let Some((item, canary)) = item.item.and_then(|item| self.sent.get_key_value(&item)) {
+                let is_overtaken = canary.successors.iter().any(|later| found.contains_key(later));
                 let sightings = found.entry(*item).or_default();
+                sightings.is_out_of_order |= is_overtaken && sightings.count == 0;
                 sightings.count += usize::from(canary.log == log);
                 sightings.is_misplaced |= canary.log != log;
-                sightings.is_early |= canary.follows_load && Some(index) < load_ends;
+                sightings.is_out_of_order |= canary.follows_load && Some(index) < load_ends;
             }
         }
         found
@@ -117,7 +133,7 @@ impl Canaries {
             self.sent.entry(item).and_modify(|Canary { stored, .. }| {
                 stored.count = stored.count.max(found.count);
                 stored.is_misplaced |= found.is_misplaced;
-                stored.is_early |= found.is_early;
+                stored.is_out_of_order |= found.is_out_of_order;
             });
         }
         items.retain(|it| !self.contains(it));

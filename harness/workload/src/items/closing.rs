@@ -2,7 +2,8 @@
 //!
 //! The load alone does not show that. Its retries go to other nodes, a key may not meet a node again after that node has
 //! returned, and open connections keep working although the node accepts no new ones. With 3 nodes and 4 keys, this check
-//! sends 12 canaries: puts that are not part of the load. Each must be acknowledged, consumed and stored.
+//! sends 12 canaries: puts that are not part of the load. Each must be acknowledged, consumed and stored. If the system
+//! guarantees an order, each canary is followed by a second one, which must not overtake the first.
 
 use std::{
     collections::BTreeSet,
@@ -16,6 +17,7 @@ use firedrill_core::{
     history::{
         Class, Event, FailedTraffic, Outcome, ReadBack, RegisterCall, RegisterReply, TrafficChecked, TrafficFailure,
     },
+    plan::Order,
 };
 
 use super::{
@@ -204,12 +206,17 @@ impl Closing {
     }
 }
 
-/// Returns how many canaries a path of puts needs.
+/// Returns how many canaries of a path should arrive. It takes two to show an order.
+fn arrivals(shared: &Shared) -> usize {
+    1 + usize::from(shared.client.guarantee().order != Order::Any)
+}
+
+/// Returns how many canaries are sent along a path at most.
 fn copies(shared: &Shared) -> usize {
     if shared.client.guarantee().allows_loss {
         LOSSY_COPIES
     } else {
-        1
+        arrivals(shared)
     }
 }
 
@@ -327,14 +334,17 @@ impl Path {
 
     async fn put(&mut self, shared: &Shared, route: &Route) -> Result<State, CallFailure> {
         let clock = shared.engine.clock;
-        while self.canaries.len() < copies(shared) && !self.is_seen(shared, |it| it.consumed) {
+        let consumed = |path: &Self| path.count_seen(shared, |it| it.consumed);
+        while self.canaries.len() < copies(shared) && consumed(self) < arrivals(shared) {
             let canary = shared.new_canary(&self.key, self.node.as_ref().map(|it| it.index));
+            lock(&shared.canaries).order(&self.canaries, canary.item);
             route.within(self.timeout, shared.client.put(&canary, route)).await?;
             self.canaries.push(canary.item);
             // A broker that may lose messages would drop a burst of canaries that overflows its queue.
-            let waits = shared.deliveries.is_some() && shared.client.guarantee().allows_loss;
+            let ends_burst = self.canaries.len().is_multiple_of(arrivals(shared));
+            let waits = ends_burst && shared.deliveries.is_some() && shared.client.guarantee().allows_loss;
             let deadline = clock.now().plus(self.timeout);
-            while waits && !self.is_seen(shared, |it| it.consumed) && clock.now() < deadline {
+            while waits && consumed(self) < arrivals(shared) && clock.now() < deadline {
                 clock.sleep(POLL_INTERVAL).await;
             }
         }
@@ -388,10 +398,17 @@ impl Path {
             .await
     }
 
-    /// Returns whether one of the path's canaries has been seen in the place that `sightings` selects.
-    fn is_seen(&self, shared: &Shared, sightings: fn(&Canary) -> Sightings) -> bool {
+    /// Returns how many of the path's canaries have been seen in the place that `sightings` selects.
+    fn count_seen(&self, shared: &Shared, sightings: fn(&Canary) -> Sightings) -> usize {
         let canaries = lock(&shared.canaries);
-        self.canaries.iter().any(|id| sightings(&canaries.sent[id]).count > 0)
+        let is_seen = |id: &&u64| sightings(&canaries.sent[id]).count > 0;
+        self.canaries.iter().filter(is_seen).count()
+    }
+
+    /// Returns whether all of the path's canaries have been seen, or one of them if the system may lose writes.
+    fn is_seen(&self, shared: &Shared, sightings: fn(&Canary) -> Sightings) -> bool {
+        let may_lose = shared.client.guarantee().allows_loss;
+        self.count_seen(shared, sightings) >= if may_lose { 1 } else { arrivals(shared) }
     }
 
     /// Returns whether the canaries were `delivered` or `stored` as the guarantee requires. Unless the wait for them

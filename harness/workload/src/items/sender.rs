@@ -75,13 +75,16 @@ fn log(shared: &Shared, number: usize, key: u32) -> String {
     if shared.client.stores_set() {
         return ID_SET.to_owned();
     }
-    format!("l:{}{number}-{key}", key_scope(&shared.loads))
+    format!("{}{key}", log_prefix(shared, number))
+}
+
+fn log_prefix(shared: &Shared, number: usize) -> String {
+    format!("l:{}{number}-", key_scope(&shared.loads))
 }
 
 /// Returns the size in bytes of the items that the workload writes to `log`.
 pub(super) fn item_size(shared: &Shared, log: &str) -> u64 {
-    let scope = key_scope(&shared.loads);
-    let owner = (0..shared.loads.len()).find(|number| log.starts_with(&format!("l:{scope}{number}-")));
+    let owner = (0..shared.loads.len()).find(|number| log.starts_with(&log_prefix(shared, *number)));
     let number = owner.or_else(|| Some(probing(&shared.loads)?.0));
     shared.loads[number.unwrap_or_default()].size_bytes.into()
 }
@@ -315,10 +318,10 @@ async fn perform(shared: &Shared, intent: &Intent, call: &Call, policy: &Attempt
             // The delivery can precede the acknowledgement.
             deliveries.inspect(|it| it.expect(put, intent.intended));
             let result = engine.perform_routed(intent, policy, route, idempotent, || client.put(put, route));
-            if result.await.is_ok() {
-                lock(&shared.canaries).load_acknowledged(put.item, &put.log);
-            } else {
+            if result.await.is_err() {
                 deliveries.inspect(|it| it.forget(put.item));
+            } else if client.reads() {
+                lock(&shared.canaries).load_acknowledged(put.item, &put.log);
             }
         }
         Call::Register(request) => {
