@@ -6,10 +6,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill_check::Verdict;
+use firedrill_analysis::checks::Verdict;
 use firedrill_core::base::Exit;
-use firedrill_report as report;
-use firedrill_report::{Readings, RunResult};
+use firedrill_report::{self as report, Readings, RunResult};
 use serde_json::{Value, json};
 
 use crate::error::FileError;
@@ -206,7 +205,7 @@ pub(crate) fn document(done: &[Outcome], mut summary: Value, several: bool) -> V
 
 #[cfg(test)]
 mod tests {
-    use firedrill::recovery::{Measurement, Row};
+    use firedrill::analysis::metrics::{Measurement, recovery::Row};
 
     use super::*;
     use crate::tests::run_json;

@@ -128,7 +128,7 @@ fn row(outage: &str, outcome: Option<&Outcome>, batch_dir: &Path) -> ScorecardRo
         .as_deref()
         .and_then(|it| it.strip_prefix(batch_dir).ok())
         .unwrap_or(dir);
-    match firedrill_report::analyze(dir) {
+    match firedrill_analysis::verdict::analyze(dir) {
         Ok(analysis) => ScorecardRow::of(outage, relative.display().to_string(), *exit, &analysis),
         Err(error) => ScorecardRow::without_run(outage, OutageVerdict::Inconclusive, error.to_string()),
     }

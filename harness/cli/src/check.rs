@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
+use firedrill_analysis::verdict::{self, RunAnalysis};
 use firedrill_core::{
     base::Exit,
     history::{FILE_NAME, HistoryError, OLD_FILE_NAME},
 };
 use firedrill_report as report;
-use firedrill_report::RunAnalysis;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::{
@@ -99,7 +99,7 @@ fn check_runs(args: &Args) -> Exit {
 /// Analyzes a run directory, with a spinner if standard error is a terminal.
 pub(crate) fn analyze(run: &Path) -> Result<RunAnalysis, HistoryError> {
     let _spinner = spinner(format!("analyzing {}", run.display()));
-    report::analyze(run)
+    verdict::analyze(run)
 }
 
 /// Shows `message` until the result is dropped, if standard error is a terminal.
@@ -244,7 +244,7 @@ mod tests {
             assert_eq!(check(&[&dir.path().join("a/1")], format), Exit::Pass);
             assert_ne!(check(&[dir.path()], format), Exit::Pass);
         }
-        let analysis = report::analyze(&dir.path().join("a/2")).unwrap();
+        let analysis = verdict::analyze(&dir.path().join("a/2")).unwrap();
         assert!(annotations(dir.path(), &analysis).starts_with("::warning file="));
         fs::rename(dir.path().join("a/2").join(FILE_NAME), dir.path().join("a/2/run.json")).unwrap();
         assert_eq!(check(&[dir.path()], Format::Human), Exit::Usage, "a lost history");
@@ -258,7 +258,7 @@ mod tests {
             ..Script::default()
         };
         run_in(dir.path(), &script);
-        report::analyze(dir.path()).expect("the complete history is valid");
+        verdict::analyze(dir.path()).expect("the complete history is valid");
 
         let path = dir.path().join(FILE_NAME);
         let without_effects = |json: &str| {
@@ -268,7 +268,7 @@ mod tests {
         };
         let records = raw::edit_json(&raw::records(&path), without_effects);
         fs::write(&path, raw::pack(&records)).unwrap();
-        let error = report::analyze(dir.path()).map(drop).unwrap_err().to_string();
+        let error = verdict::analyze(dir.path()).map(drop).unwrap_err().to_string();
         assert!(error.contains("`effects`"), "{error}");
         assert_eq!(check(&[dir.path()], Format::Human), Exit::Usage);
     }

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
+use firedrill_analysis::verdict::analyze;
 use firedrill_core::base::{Exit, did_you_mean};
-use firedrill_report as report;
-use firedrill_report::{METRICS, OutageChange, OutageComparison, Readings, Scorecard};
+use firedrill_report::{self as report, METRICS, OutageChange, OutageComparison, Readings, Scorecard};
 
 use crate::{
     catalogue,
@@ -252,7 +252,7 @@ fn readings(dir: &Path) -> Ended<(Readings, Exit)> {
 fn readings_of(runs: impl Iterator<Item = (PathBuf, Option<String>)>) -> Ended<(Readings, Exit)> {
     let (mut readings, mut exits) = (Readings::default(), Vec::new());
     for (run, name) in runs {
-        let analysis = report::analyze(&run).or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
+        let analysis = analyze(&run).or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
         exits.push(exit_for_truncation(&run, analysis.torn.as_deref()));
         let mut result = report::RunResult::of(&analysis);
         result.scenario = name.unwrap_or(result.scenario);

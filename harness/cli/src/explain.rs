@@ -6,8 +6,8 @@ use firedrill::{
     plan,
     scenario::{self, LoadedScenario},
 };
+use firedrill_analysis::checks as check;
 use firedrill_backend as backend;
-use firedrill_check as check;
 use firedrill_core::{
     base::{
         Class, Exit, did_you_mean,

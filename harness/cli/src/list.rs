@@ -7,8 +7,8 @@ use firedrill::{
     plan::aligned,
     scenario::{Preset, Scenario, SystemKind},
 };
+use firedrill_analysis::checks as check;
 use firedrill_backend as backend;
-use firedrill_check as check;
 use firedrill_core::{base::Exit, target};
 use firedrill_fault as fault;
 use serde_json::json;

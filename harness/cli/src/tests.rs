@@ -18,14 +18,14 @@ pub(crate) fn run_in(dir: &Path, script: &Script) {
 }
 
 /// Returns the part of a run.json that a batch reads.
-pub(crate) fn run_json(exit: Exit, recovery: Vec<firedrill::recovery::Row>) -> String {
+pub(crate) fn run_json(exit: Exit, recovery: Vec<firedrill::analysis::metrics::recovery::Row>) -> String {
     let result = firedrill_report::RunResult {
         scenario: "x".to_owned(),
         backend: "process".to_owned(),
         verdict: match exit {
-            Exit::Pass => firedrill_check::Verdict::Pass,
-            Exit::Budget | Exit::Violation => firedrill_check::Verdict::Fail,
-            _ => firedrill_check::Verdict::Unknown,
+            Exit::Pass => firedrill_analysis::checks::Verdict::Pass,
+            Exit::Budget | Exit::Violation => firedrill_analysis::checks::Verdict::Fail,
+            _ => firedrill_analysis::checks::Verdict::Unknown,
         },
         exit_code: exit.code(),
         recovery,

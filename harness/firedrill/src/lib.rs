@@ -9,15 +9,20 @@ pub mod scenario;
 pub mod suite;
 
 pub use embedded::run_node;
+pub use firedrill_analysis::{self as analysis, checks as check};
 pub use firedrill_backend as backend;
 #[cfg(feature = "docker")]
 pub use firedrill_backend::docker::testcontainers;
-pub use firedrill_check as check;
-pub use firedrill_core::{base, history, register_class, registry, target};
+pub use firedrill_core::{base, register_class, registry, target};
 pub use firedrill_fault as fault;
-pub use firedrill_recovery as recovery;
 pub use firedrill_report as report;
 pub use firedrill_system as system;
 #[cfg(feature = "otlp")]
 pub use firedrill_telemetry as telemetry;
 pub use firedrill_workload as workload;
+
+/// The events of a run, and the operations, writes and deliveries into which the analysis joins them.
+pub mod history {
+    pub use firedrill_analysis::window::*;
+    pub use firedrill_core::history::*;
+}

@@ -5,11 +5,11 @@
 //! confidence (Bonferroni correction). A difference within the measurement error counts as noise regardless of the
 //! ranks. An interval that leaves room for a difference that matters is undecided.
 
+use firedrill_analysis::metrics::{Measurement, recovery::BLIP_MAX};
 use firedrill_core::base::{
     millis,
     stats::{median, runs_needed, shift},
 };
-use firedrill_recovery::{BLIP_MAX, Measurement};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -490,7 +490,7 @@ mod tests {
         let losing = |first: u64, others: u64| {
             runs(|index, run| {
                 let lost = if index == 0 { first } else { others };
-                run.data_loss = Some(firedrill_check::DataLoss {
+                run.data_loss = Some(firedrill_analysis::checks::DataLoss {
                     acknowledged: 500,
                     lost,
                     ..Default::default()
@@ -516,7 +516,7 @@ mod tests {
     #[test]
     fn smaller_loss_in_one_system_hides_no_loss_in_another() {
         let losing = |cache: u64, db: u64| {
-            let loss = |lost| firedrill_check::DataLoss {
+            let loss = |lost| firedrill_analysis::checks::DataLoss {
                 acknowledged: 500,
                 lost,
                 ..Default::default()

@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::{analysis::RunAnalysis, render_error::RenderError};
+use firedrill_analysis::verdict::RunAnalysis;
+
+use crate::render_error::RenderError;
 
 /// Renders series.csv.
 pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {

@@ -6,13 +6,9 @@ use std::{
     fmt::{self, Write as _},
 };
 
-use firedrill_core::{
-    base::Exit,
-    history::{History, is_application_error},
-};
+use firedrill_analysis::{verdict::RunAnalysis, window::History};
+use firedrill_core::{base::Exit, history::is_application_error};
 use serde::Serialize;
-
-use crate::analysis::RunAnalysis;
 
 const ERRORS_MAX: usize = 5;
 
@@ -29,7 +25,7 @@ pub(crate) struct CommonError<'a> {
 
 /// Returns the most common errors, the most frequent first. After a driver's failure they may all be its own.
 pub(crate) fn most_common(history: &History) -> Vec<CommonError<'_>> {
-    if crate::validity::driver_failure(history).is_some() {
+    if firedrill_analysis::verdict::validity::driver_failure(history).is_some() {
         return Vec::new();
     }
     let mut errors = BTreeMap::new();

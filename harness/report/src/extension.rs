@@ -2,10 +2,8 @@
 
 use std::sync::LazyLock;
 
-use firedrill_core::{
-    history::History,
-    registry::{inventory, merge},
-};
+use firedrill_analysis::window::History;
+use firedrill_core::registry::{inventory, merge};
 
 /// An addition to the analysis of every run. Register it with
 /// [`register_report_extension!`](crate::register_report_extension).

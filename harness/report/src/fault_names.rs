@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_core::history::{FaultScope, FaultWindow, History};
+use firedrill_analysis::window::History;
+use firedrill_core::history::{FaultScope, FaultWindow};
 
 /// Maximum number of targets that a description lists.
 const TARGETS_MAX: usize = 3;

@@ -2,7 +2,9 @@
 
 use std::{fs, io, path::Path};
 
-use crate::{analysis::RunAnalysis, chart, csv, hlog, html, junit, render_error::RenderError, run_json};
+use firedrill_analysis::verdict::RunAnalysis;
+
+use crate::{chart, csv, html, junit, render_error::RenderError, run_json};
 
 /// A report file in the run directory.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +47,7 @@ pub const ALL: &[Output] = &[
     Output {
         file_name: "latency.hlog",
         description: "latency per second and class, as an HdrHistogram interval log",
-        render: hlog::render,
+        render: |analysis| Ok(analysis.over_time.latency_log.clone().map_err(std::io::Error::other)?),
     },
     #[cfg(feature = "otlp")]
     Output {

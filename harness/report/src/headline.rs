@@ -1,18 +1,19 @@
 //! The three results that lead the summary and the reports: time to recover, downtime and data loss.
 
-use firedrill_check::{Checker as _, LostAcked, lost_writes};
-use firedrill_check::{DataLoss, Verdict};
+use firedrill_analysis::{
+    checks::{Checker as _, DataLoss, LostAcked, Verdict, lost_writes},
+    metrics::{
+        Measurement,
+        recovery::{ALL_CLIENTS, RUN, Row},
+    },
+    verdict::{RunAnalysis, failed_fast::has_failed_fast},
+    window::{History, NodeState, SystemView, judge_traffic, node_results},
+};
 use firedrill_core::{
     base::Exit,
-    history::{
-        Class, FinalValue, History, NodeState, PathsChecked, ReplicaRead, SystemView, TrafficChecked, judge_traffic,
-        node_results,
-    },
+    history::{Class, FinalValue, PathsChecked, ReplicaRead, TrafficChecked},
 };
-use firedrill_recovery::{ALL_CLIENTS, Measurement, RUN, Row};
 use serde::Serialize;
-
-use crate::{analysis::RunAnalysis, failed_fast::has_failed_fast};
 
 /// The columns of the recovery table, named as in budgets.
 pub(crate) const TABLE_METRICS: [&str; 7] = [
@@ -85,7 +86,7 @@ impl Answer {
 
 /// Returns time to recover, downtime and data loss.
 pub(crate) fn answers(analysis: &RunAnalysis) -> [Answer; 3] {
-    let [time, down] = match crate::validity::driver_failure(&analysis.history) {
+    let [time, down] = match firedrill_analysis::verdict::validity::driver_failure(&analysis.history) {
         Some(_) => ["time to recover", "downtime"]
             .map(|label| Answer::missing(label, "not measured", "not measured: the driver failed")),
         None => [time_to_recover(analysis), downtime(analysis)],
@@ -286,7 +287,7 @@ pub(crate) fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str
         Err("registers are overwritten, so a lost write shows in the check `linearizable` instead")
     } else if loss.acknowledged == 0 {
         Err("no write that can be read back was acknowledged")
-    } else if crate::validity::driver_failure(&analysis.history).is_some() {
+    } else if firedrill_analysis::verdict::validity::driver_failure(&analysis.history).is_some() {
         Err("the driver failed")
     } else if loss_verdict(analysis).is_none() {
         Err("`lost-acked` is not in `expect.checks`")

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use firedrill_check::Verdict;
+use firedrill_analysis::{
+    checks::Verdict,
+    verdict::{BudgetVerdict, RunAnalysis},
+};
 use firedrill_core::base::Nanos;
 use quick_junit::{NonSuccessKind, Report, TestCase, TestCaseStatus, TestSuite};
 
-use crate::{analysis::RunAnalysis, budget::BudgetVerdict, render_error::RenderError};
+use crate::render_error::RenderError;
 
 /// Renders junit.xml.
 pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
@@ -84,11 +87,11 @@ fn non_success(kind: NonSuccessKind, text: &str) -> TestCaseStatus {
 
 #[cfg(test)]
 mod tests {
+    use firedrill_analysis::verdict::analyze_events;
     use firedrill_core::history::synthetic::Script;
     use roxmltree::{Document, Node};
 
     use super::*;
-    use crate::analyze_events;
 
     /// Hostile text from a service. `SANITIZED` is what remains of it in XML.
     const RAW: &str = "<b> & \"c\" ]]> \u{1b}[31mred\u{0}\u{8}\u{ffff} \u{e9}\nand more";

@@ -2,11 +2,11 @@
 
 use std::fmt::{self, Write as _};
 
-use firedrill_core::history::{History, NodeResult, NodeState, node_results};
+use firedrill_analysis::window::{History, NodeResult, NodeState, node_results};
 
 /// Returns the results of the nodes of all systems; none if a driver failed, whose errors are not theirs.
 pub(crate) fn results(history: &History) -> Vec<NodeResult<'_>> {
-    let is_measured = crate::validity::driver_failure(history).is_none();
+    let is_measured = firedrill_analysis::verdict::validity::driver_failure(history).is_none();
     let systems = history.systems.values().filter(|_| is_measured);
     systems.flat_map(|system| node_results(history, system)).collect()
 }

@@ -1,12 +1,13 @@
 //! Tests of how admin operations are reported, on a synthetic history with two of them.
 
+use firedrill_analysis::verdict::{RunAnalysis, analyze_events};
 use firedrill_core::{
     base::Nanos,
     history::{Event, MigrationChange, MigrationEnd, Outcome, ProgressCounts, build, synthetic::Script},
 };
 use serde_json::Value;
 
-use crate::{RunAnalysis, analyze_events, summary, tests::output};
+use crate::{summary, tests::output};
 
 fn event(id: &str, at: u64, change: MigrationChange) -> Event {
     Event::Migration(build::migration(id, None, at, 7, change))
@@ -47,7 +48,7 @@ fn two_operations_with_budgets(budgets: &[&str]) -> RunAnalysis {
 
 #[test]
 fn evaluates_operation_budgets() {
-    use crate::budget::BudgetVerdict::{Fail, Pass, Unknown};
+    use firedrill_analysis::verdict::BudgetVerdict::{Fail, Pass, Unknown};
     let expected = [
         ("operation[fault:1-move_replica].lasted < 3s", Pass),
         ("operation[fault:1-move_replica].lasted < 1s", Fail),

@@ -1,6 +1,7 @@
 //! Generates trace.otlp.json: the run's spans in OTLP/JSON, which collectors and trace viewers can import directly. The
 //! file depends only on the history, so regenerating it gives the same bytes.
 
+use firedrill_analysis::verdict::RunAnalysis;
 use firedrill_core::base::Nanos;
 use opentelemetry_proto::tonic::{
     common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
@@ -12,7 +13,7 @@ use opentelemetry_proto::tonic::{
     },
 };
 
-use crate::{analysis::RunAnalysis, render_error::RenderError, trace};
+use crate::{render_error::RenderError, trace};
 
 /// Renders trace.otlp.json.
 pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use firedrill_analysis::{
+    metrics::{Measurement, recovery::ALL_CLIENTS},
+    verdict::RunAnalysis,
+};
 use firedrill_core::{
     base::{Nanos, millis},
     history::PodRestart,
 };
-use firedrill_recovery::{ALL_CLIENTS, Measurement};
 use serde::Serialize;
-
-use crate::analysis::RunAnalysis;
 
 /// The labels of [`RestartBreakdown::cells`].
 pub(crate) const PARTS: [&str; 5] = [
@@ -120,7 +121,7 @@ mod tests {
         let mut events = script.events();
         events.push(restart("n1", false, [5010, 5010, 5600, 5900]));
         events.push(restart("n2", true, [6000, 6500, 7500, 7700]));
-        let analysis = crate::analyze_events(script.header(), events, None);
+        let analysis = firedrill_analysis::verdict::analyze_events(script.header(), events, None);
         let [first, second] = &breakdowns(&analysis)[..] else {
             panic!("two restarts")
         };

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use firedrill_analysis::metrics::Measurement;
 use firedrill_core::base::Exit;
-use firedrill_recovery::Measurement;
 use serde::Serialize;
 
 use crate::run_json::RunResult;
@@ -104,8 +104,8 @@ impl Key {
     /// Returns whether tables show this metric: it covers the whole run, all clients and a class under load.
     #[must_use]
     pub fn is_headline(&self) -> bool {
-        self.fault == firedrill_recovery::RUN
-            && self.group == firedrill_recovery::ALL_CLIENTS
+        self.fault == firedrill_analysis::metrics::recovery::RUN
+            && self.group == firedrill_analysis::metrics::recovery::ALL_CLIENTS
             && (self.metric() == WRITES_LOST
                 || firedrill_core::history::Class::named(&self.class).is_some_and(|class| class.info().headline))
     }
@@ -186,9 +186,9 @@ impl Readings {
             let key = Key {
                 scenario: run.scenario.clone(),
                 system: system.clone(),
-                fault: firedrill_recovery::RUN.to_owned(),
+                fault: firedrill_analysis::metrics::recovery::RUN.to_owned(),
                 class: String::new(),
-                group: firedrill_recovery::ALL_CLIENTS.to_owned(),
+                group: firedrill_analysis::metrics::recovery::ALL_CLIENTS.to_owned(),
                 place: METRICS.len() - 1,
             };
             #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
@@ -266,8 +266,7 @@ impl Readings {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use firedrill_check::Verdict;
-    use firedrill_recovery::Row;
+    use firedrill_analysis::{checks::Verdict, metrics::recovery::Row};
     use serde_json::{Value, json};
 
     use super::*;
@@ -384,7 +383,7 @@ pub(crate) mod tests {
     #[test]
     fn metric_list_matches_recovery_row() {
         let history = firedrill_core::history::synthetic::Script::default();
-        let analysis = crate::analyze_events(history.header(), history.events(), None);
+        let analysis = firedrill_analysis::verdict::analyze_events(history.header(), history.events(), None);
         let document = serde_json::to_value(crate::document(&analysis)).unwrap();
         let row = document["recovery"][0].as_object().unwrap();
         let read: RunResult = serde_json::from_value(document.clone()).unwrap();

@@ -23,9 +23,6 @@ pub enum RenderError {
     /// JUnit serialization failed.
     #[error(transparent)]
     Junit(#[from] quick_junit::SerializeError),
-    /// A histogram could not be created.
-    #[error(transparent)]
-    Histogram(#[from] hdrhistogram::CreationError),
     /// Text formatting failed.
     #[error(transparent)]
     Format(#[from] std::fmt::Error),

@@ -2,25 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_check::{DataLoss, Verdict};
-use firedrill_core::{
-    base::{Exit, Nanos},
-    history::NodeResult,
+use firedrill_analysis::{
+    checks::{DataLoss, Verdict},
+    metrics::{FaultDistribution, LoadSummary, admin::OperationMetrics, recovery::Row},
+    verdict::{BudgetResult, RunAnalysis},
+    window::NodeResult,
 };
-use firedrill_recovery::Row;
+use firedrill_core::base::{Exit, Nanos};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    analysis::RunAnalysis,
-    budget::BudgetResult,
     errors::{self, CommonError},
-    extension,
-    load::LoadSummary,
-    nodes,
-    operations::OperationMetrics,
+    extension, nodes,
     pod_restarts::{self, RestartBreakdown},
     render_error::RenderError,
-    repeated::FaultDistribution,
 };
 
 /// Version of the run.json format.

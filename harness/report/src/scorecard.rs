@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_check::Verdict;
+use firedrill_analysis::{
+    checks::Verdict,
+    metrics::Measurement,
+    verdict::{BudgetVerdict, RunAnalysis},
+};
 use firedrill_core::base::Exit;
-use firedrill_recovery::Measurement;
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    analysis::RunAnalysis,
-    budget::BudgetVerdict,
     fault_names::nodes_hit,
     headline::{answers, confirmed_data_loss, slowest_recoveries},
     html::STYLE,

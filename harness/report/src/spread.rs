@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
+use firedrill_analysis::metrics::Measurement;
 use firedrill_core::base::stats::{median, median_interval, quantile};
-use firedrill_recovery::Measurement;
 use serde::Serialize;
 use serde_json::{Value, json};
 

@@ -2,20 +2,19 @@
 
 use std::fmt::Write as _;
 
-use firedrill_check::Verdict;
+use firedrill_analysis::{
+    checks::Verdict,
+    metrics::{Measurement, admin::MoveMetrics, recovery::Row, series::Series},
+    verdict::{BudgetVerdict, RunAnalysis},
+};
 use firedrill_core::{
     base::{Exit, Nanos},
     history::{Class, FaultOutcome, FaultWindow, Phase},
 };
-use firedrill_recovery::{Measurement, Row};
 
 use crate::{
-    analysis::RunAnalysis,
-    budget::BudgetVerdict,
     extension,
     headline::{self, TABLE_METRICS, answers, distinct_rows, is_main_row},
-    operations::MoveMetrics,
-    series::Series,
     sparkline::bar,
 };
 
@@ -345,7 +344,7 @@ fn distributions(out: &mut String, analysis: &RunAnalysis, style: Style) -> std:
         writeln!(out)?;
     }
     for one in found {
-        let bars = style.with("36", &one.sparkline());
+        let bars = style.with("36", &crate::sparkline::of_times(&one.values_ms));
         writeln!(out, "  {:<28} {}  {bars}", one.title(), one.format_stats())?;
     }
     Ok(())

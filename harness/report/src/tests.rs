@@ -7,7 +7,11 @@ mod reported_recovery;
 
 use std::time::Duration;
 
-use firedrill_check::Verdict;
+use firedrill_analysis::{
+    checks::Verdict,
+    metrics::Measurement,
+    verdict::{BudgetVerdict, RunAnalysis, analyze_events},
+};
 use firedrill_core::{
     base::{Exit, Nanos},
     history::{
@@ -17,10 +21,9 @@ use firedrill_core::{
         synthetic::{Effect, OutageSpec, Script},
     },
 };
-use firedrill_recovery::Measurement;
 use serde_json::{Value, json};
 
-use crate::{BudgetVerdict, OUTPUTS, RunAnalysis, analyze_events, summary, write_all};
+use crate::{OUTPUTS, summary, write_all};
 
 fn script() -> Script {
     Script {
@@ -828,7 +831,7 @@ fn reanalysis_from_disk_gives_identical_output() {
         recorder.record(event);
     }
     recorder.finish().unwrap();
-    let again = crate::analyze(dir.path()).unwrap();
+    let again = firedrill_analysis::verdict::analyze(dir.path()).unwrap();
     assert_eq!(
         serde_json::to_value(crate::document(&again)).unwrap(),
         serde_json::to_value(crate::document(&analyze_script(&script))).unwrap()
@@ -849,7 +852,7 @@ fn reanalysis_from_disk_gives_identical_output() {
         .filter_map(|e| e.unwrap().file_name().into_string().ok())
         .collect();
     assert!(left.iter().all(|name| !name.contains("partial")), "{left:?}");
-    assert!(crate::analyze(&dir.path().join("nowhere")).is_err());
+    assert!(firedrill_analysis::verdict::analyze(&dir.path().join("nowhere")).is_err());
 }
 
 #[test]
@@ -1026,7 +1029,7 @@ fn every_output_counts_time_from_the_start_of_the_run() {
 fn checker_that_this_program_lacks_is_inconclusive() {
     let mut header = script().header();
     header.registered_checks.push("my-check".to_owned());
-    let recorded = crate::analyze_events(header, script().events(), None);
+    let recorded = firedrill_analysis::verdict::analyze_events(header, script().events(), None);
     let listed = expecting("checks", &["phantom", "my-check"]);
     for analysis in [recorded, listed] {
         assert_eq!(analysis.exit(), Exit::Inconclusive);

@@ -7,13 +7,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use firedrill_analysis::verdict::{RunAnalysis, analyze_events};
 use firedrill_core::{
     base::{RunClock, lock},
     history::{Event, Header, RecordedHistory, Recorder, Subscription, TraceIds},
 };
 use firedrill_otlp::{Health, SetupError, Signal};
 use firedrill_report::{
-    RenderError, RunAnalysis, analyze_events,
+    RenderError,
     trace::{self, Span},
 };
 use tokio::sync::{mpsc, oneshot};

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill::recovery::{Measurement, Row};
+use firedrill::analysis::metrics::{Measurement, recovery::Row};
 use firedrill_core::base::{Exit, RunClock};
 use firedrill_proto::firedrill::v1::{RunEnded, Verdict};
 use firedrill_report::RunResult;
@@ -196,7 +196,7 @@ impl JournalledRunner {
         }
         let mut trial = Trial::of(exit, &ended);
         if schedule.steps().is_empty()
-            && let Ok(analysis) = firedrill_report::analyze(&run)
+            && let Ok(analysis) = firedrill_analysis::verdict::analyze(&run)
         {
             let systems = analysis.history.systems.into_values();
             trial.with_leader = systems

@@ -1,12 +1,14 @@
 //! Converts verdicts and metrics to `firedrill.v1` messages.
 
 use firedrill::{
+    analysis::metrics::{Measurement, recovery::Row},
     controller::RunOutcome,
-    recovery::{Measurement, Row},
 };
-use firedrill_check::{Finding, Verdict};
+use firedrill_analysis::{
+    checks::{Finding, Verdict},
+    verdict::{BudgetResult, BudgetVerdict},
+};
 use firedrill_proto::firedrill::v1 as wire;
-use firedrill_report::{BudgetResult, BudgetVerdict};
 
 /// Returns the name that `run.json` uses for a run's verdict.
 pub(crate) fn verdict_name(ended: &wire::RunEnded) -> &'static str {

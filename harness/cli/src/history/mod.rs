@@ -11,9 +11,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use firedrill_analysis::window::History;
 use firedrill_core::{
     base::Exit,
-    history::{Event, FILE_NAME, History, Reader},
+    history::{Event, FILE_NAME, Reader},
 };
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use serde::Serialize;

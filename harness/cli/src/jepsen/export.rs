@@ -3,10 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_check::linearizable::requests;
+use firedrill_analysis::{
+    checks::linearizable::requests,
+    window::{CommitStatus, History},
+};
 use firedrill_core::{
     base::Nanos,
-    history::{CommitStatus, History, RegisterCall, RegisterReply},
+    history::{RegisterCall, RegisterReply},
 };
 
 struct Operation {

@@ -1,6 +1,6 @@
 //! The result of a cell, extracted from its run.json.
 
-use firedrill_check::Verdict;
+use firedrill_analysis::checks::Verdict;
 use firedrill_core::base::Exit;
 use firedrill_fault::interrupt_id;
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@ use firedrill::history::{
     self, Event, HarnessEvent, HarnessKind, Phase,
     synthetic::{Effect, OutageSpec, Script},
 };
-use firedrill_check::Verdict;
+use firedrill_analysis::checks::Verdict;
 use firedrill_core::base::{Exit, Nanos};
 use serde_json::Value;
 
@@ -93,7 +93,7 @@ pub(super) fn fail_fast_heals_reads_back_and_blames_only_the_violation() {
 
     let faults = result["faults"].as_array().unwrap();
     assert!((2..4).contains(&faults.len()), "{faults:?}");
-    let analysis = firedrill_report::analyze(&bench.path("out")).unwrap();
+    let analysis = firedrill_analysis::verdict::analyze(&bench.path("out")).unwrap();
     assert!(analysis.history.faults.iter().all(|it| it.healed.is_some()));
     let verdict = |name| analysis.findings.iter().find(|it| it.name == name).unwrap().verdict;
     assert_eq!(verdict("lost-acked"), Verdict::Pass, "it needs the final read");
@@ -126,7 +126,7 @@ pub(super) fn stopped_run_without_a_violation_is_inconclusive() {
         outages: vec![OutageSpec::ms(5000, 6000, Effect::Refuse)],
         ..Script::default()
     };
-    let exit = |events| firedrill_report::analyze_events(script.header(), events, None).exit();
+    let exit = |events| firedrill_analysis::verdict::analyze_events(script.header(), events, None).exit();
     let stop = Event::Harness(HarnessEvent {
         at: script.load_end,
         kind: HarnessKind::FailedFast,

@@ -54,3 +54,24 @@ fn code_is_read_back_with_or_without_details() {
     }
     assert_eq!(ErrorCode::of("NOT_LEADER"), None);
 }
+
+/// Registers the error codes with which a healthy system rejects an invalid request, such as `&["NOT_MEMBER"]`. Such a
+/// request has failed, but counts as served. The codes apply to all systems.
+#[macro_export]
+macro_rules! register_application_errors {
+    ($codes:expr) => {
+        $crate::registry::inventory::submit! { $crate::history::ApplicationErrors($codes) }
+    };
+}
+
+#[doc(hidden)]
+pub struct ApplicationErrors(pub &'static [&'static str]);
+
+inventory::collect!(ApplicationErrors);
+
+/// Returns whether `error` was registered with [`register_application_errors!`](crate::register_application_errors).
+#[must_use]
+pub fn is_application_error(error: Option<&str>) -> bool {
+    let mut registered = inventory::iter::<ApplicationErrors>.into_iter();
+    error.is_some_and(|error| registered.any(|it| it.0.contains(&error)))
+}

@@ -345,7 +345,7 @@ pub enum Subject {
         author: u64,
         /// The recipient accounts. Empty for a group, or if there are no subscribers.
         recipients: Vec<u64>,
-        /// Whether the log is a group, whose recipients a [`HistoryExtension`](super::HistoryExtension) determines.
+        /// Whether the log is a group, whose recipients a `HistoryExtension` determines.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         group: bool,
         /// The client-assigned id, which the device increments for each operation.

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CustomEvent, SystemView};
-use crate::base::{LookupMap, Nanos};
+use super::CustomEvent;
+use crate::base::Nanos;
 
 /// A write was acknowledged after its attempt had timed out. Metrics still count the attempt as unknown, but the data
 /// checks require the item.
@@ -28,17 +28,3 @@ impl CustomEvent for LateAck {
 }
 
 crate::register_payload!(LateAck as CustomEvent, "late_ack");
-
-impl SystemView {
-    /// Returns the time of each late acknowledgement that the final reads must reflect, by item.
-    pub(super) fn find_late_acks(&self) -> LookupMap<u64, Nanos> {
-        let reads = self.final_reads();
-        // A read need not see a write that is acknowledged while it runs.
-        let precedes_read = |ack: &&LateAck| {
-            let read = self.item(ack.item).and_then(|item| reads.get(item.log.as_str()));
-            read.is_none_or(|read| ack.at <= read.began)
-        };
-        let acks = self.events::<LateAck>().filter(precedes_read);
-        acks.map(|ack| (ack.item, ack.at)).collect()
-    }
-}

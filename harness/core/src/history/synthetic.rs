@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, io, path::Path, time::Duration};
 use rand::Rng as _;
 
 use super::{
-    Class, Delivered, Event, FaultChange, Header, History, Operation, Outcome, Phase, PhaseEvent, ProcessChange,
-    ReadBack, ReadItem, SessionChange, Subject, build, writer::Writer,
+    Class, Delivered, Event, FaultChange, Header, Operation, Outcome, Phase, PhaseEvent, ProcessChange, ReadBack,
+    ReadItem, SessionChange, Subject, build, writer::Writer,
 };
 use crate::{
     base::{Expr, Nanos, RngStreams},
@@ -146,11 +146,6 @@ struct Attempt {
 }
 
 impl Script {
-    /// Returns the indexed history.
-    pub fn history(&self) -> History {
-        History::new(self.header(), self.events())
-    }
-
     pub fn header(&self) -> Header {
         Header {
             started: "2026-01-01T00:00:00Z".to_owned(),

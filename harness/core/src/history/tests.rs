@@ -656,22 +656,6 @@ fn unregistered_payload_is_not_written() {
 }
 
 #[test]
-fn custom_events_are_indexed_by_system_and_time() {
-    let sample = |at, system: &str| {
-        Event::custom(Sample {
-            at: Nanos(at),
-            system: system.to_owned(),
-        })
-    };
-    let original = sample(1, "a");
-    let mut changed = original.clone();
-    changed.get_mut::<Sample>().expect("a sample").at = Nanos(3);
-    let history = History::new(header(), vec![changed, sample(2, "b"), original]);
-    let times: Vec<u64> = history.systems["a"].events::<Sample>().map(|it| it.at.0).collect();
-    assert_eq!(times, [1, 3]);
-}
-
-#[test]
 fn corruption_is_not_mistaken_for_truncation() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join(FILE_NAME);
@@ -777,17 +761,4 @@ async fn subscribers_see_every_event_in_order_and_the_end() {
         9000,
         "events after `finish` are ignored"
     );
-}
-
-#[test]
-fn only_equal_statuses_share_memory() {
-    let samples =
-        [(1, 7), (2, 8), (3, 7)].map(|(ms, term)| build::observed(ms, "n1", Some(build::status(|it| it.term = term))));
-    let history = History::new(header(), samples.clone().map(Event::Observed).into());
-    let kept = &history.systems["main"].observed;
-    assert_eq!(*kept, samples);
-    assert!(Arc::ptr_eq(
-        kept[0].status.as_ref().unwrap(),
-        kept[2].status.as_ref().unwrap()
-    ));
 }

@@ -10,12 +10,15 @@ use std::{
     time::Duration,
 };
 
+use firedrill_analysis::{
+    metrics::recovery::{self, Row},
+    verdict::{Analyzer, RunAnalysis},
+    window::SystemView,
+};
 use firedrill_core::{
     base::{Nanos, RunClock, lock, panic_message, virtual_time},
-    history::{Event, HarnessEvent, HarnessKind, Header, Recorder, Subscription, SystemView, Violation},
+    history::{Event, HarnessEvent, HarnessKind, Header, Recorder, Subscription, Violation},
 };
-use firedrill_recovery::{self as recovery, Row};
-use firedrill_report::{Analyzer, RunAnalysis};
 
 use super::{error::Halt, run::Run};
 

@@ -7,9 +7,9 @@ use std::{
     time::SystemTime,
 };
 
-use firedrill_backend as backend;
+use firedrill_analysis::verdict::RunAnalysis;
 use firedrill_backend::{
-    SweepReport, clean_up_run,
+    self as backend, SweepReport, clean_up_run,
     host_load::HostWatch,
     journal::{Journal, JournalError, StateDir, unique_run},
     sweep,
@@ -18,7 +18,7 @@ use firedrill_core::{
     base::{Exit, Nanos, RunClock, boxed, virtual_time},
     history::{self, HarnessKind, Header, Phase, Recorder, RecorderLimits},
 };
-use firedrill_report::{self as report, RunAnalysis};
+use firedrill_report as report;
 use firedrill_workload::StallWatch;
 use tokio::task::JoinSet;
 
@@ -443,7 +443,7 @@ fn header(plan: &Plan, origin: SystemTime) -> Result<Header, RunFileError> {
         ),
     ];
     Ok(Header {
-        registered_checks: firedrill_check::registered_names()
+        registered_checks: firedrill_analysis::checks::registered_names()
             .into_iter()
             .map(str::to_owned)
             .collect(),

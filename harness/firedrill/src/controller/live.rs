@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use firedrill_check::{DataLoss, Finding, Verdict};
+use firedrill_analysis::{
+    checks::{DataLoss, Finding, Verdict},
+    metrics::recovery::{ALL_CLIENTS, Row},
+    verdict::{BudgetResult, RunAnalysis},
+};
 use firedrill_core::{
     base::{Nanos, boxed},
     history::{
@@ -10,8 +14,6 @@ use firedrill_core::{
         Recorder, Violation,
     },
 };
-use firedrill_recovery::{ALL_CLIENTS, Row};
-use firedrill_report::{BudgetResult, RunAnalysis};
 use firedrill_workload::Progress;
 use tokio::sync::{mpsc, watch};
 

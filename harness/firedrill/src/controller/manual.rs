@@ -2,12 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use firedrill_analysis::{
+    metrics::{Measurement, recovery::Row},
+    verdict::RecoveryReported,
+};
 use firedrill_core::{
     base::{Expr, Nanos, RunClock, boxed},
     history::{Event, HarnessKind, Phase, Recorder},
 };
-use firedrill_recovery::{Measurement, Row};
-use firedrill_report::RecoveryReported;
 use firedrill_workload::{WorkloadStats, steady};
 use tokio::task::JoinSet;
 

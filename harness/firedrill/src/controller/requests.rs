@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use firedrill_analysis::metrics::recovery::Row;
 use firedrill_core::{history::MigrationEnd, target::NodeName};
 use firedrill_fault::FaultSpec;
-use firedrill_recovery::Row;
 use firedrill_workload::{Workload, items::Closures};
 use tokio::sync::{mpsc, oneshot, watch};
 

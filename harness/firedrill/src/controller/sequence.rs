@@ -2,11 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use firedrill_analysis::metrics::{
+    Measurement,
+    recovery::{RUN, Row},
+};
 use firedrill_core::{
     base::Nanos,
     history::{Event, HarnessEvent, HarnessKind, Phase, SystemDrained},
 };
-use firedrill_recovery::{Measurement, RUN, Row};
 use firedrill_workload::{WorkloadError, steady};
 use futures_util::future::join_all;
 

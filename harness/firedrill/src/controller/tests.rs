@@ -134,7 +134,7 @@ async fn panic_in_the_analysis_ends_the_run_as_an_internal_error() {
     assert_eq!(ended.reasons, ["the analysis panicked: on purpose"]);
     assert_eq!(ended.exit_code, 1);
     assert_eq!(StateDir::at(&dir.path().join("state")).pointers().unwrap(), []);
-    let checked = firedrill_report::analyze(&dir.path().join("run")).unwrap();
+    let checked = firedrill_analysis::verdict::analyze(&dir.path().join("run")).unwrap();
     assert_eq!((checked.exit().code(), checked.torn), (1, None));
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use firedrill_recovery::Measurement;
+use firedrill_analysis::metrics::Measurement;
 
 use super::{Error, Recovery, Result, run_thread::RunThread};
 use crate::controller::InjectedFault;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use firedrill_core::{base::Exit, history::RegisterReply};
-use firedrill_report as report;
 use firedrill_workload::{
     client::RegisterRequest,
     items::{Closures, Failure},
@@ -297,7 +296,8 @@ impl Load<'_> {
         if ended.run_json.is_empty() {
             return Err(Error::from_outcome(&ended, run_thread.report(&ended.reasons)));
         }
-        let analysis = report::analyze(run_thread.dir()).map_err(|error| read_error(error.to_string()))?;
+        let analysis =
+            firedrill_analysis::verdict::analyze(run_thread.dir()).map_err(|error| read_error(error.to_string()))?;
         if analysis.exit() == Exit::Inconclusive && !analysis.contradicted_recoveries().is_empty() {
             return Err(Error::Inconclusive(run_thread.report(&ended.reasons)));
         }

@@ -2,8 +2,8 @@
 
 use std::{cmp::Ordering, fmt, time::Duration};
 
+use firedrill_analysis::metrics::{Measurement, recovery::Row};
 use firedrill_core::base::millis;
-use firedrill_recovery::{Measurement, Row};
 
 /// A measured time with an error bound, comparable with a [`Duration`]. If the duration lies within the bound, or the
 /// time could not be measured, it is neither less nor greater.

@@ -2,9 +2,8 @@
 
 use std::fmt;
 
-use firedrill_recovery as recovery;
+use firedrill_analysis::{metrics::recovery, verdict::RunAnalysis};
 use firedrill_report as report;
-use firedrill_report::RunAnalysis;
 
 use super::{Error, Recovery, Result};
 

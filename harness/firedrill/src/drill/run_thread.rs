@@ -122,7 +122,7 @@ impl Drop for RunThread {
         }
         let ended = self.run.feed().ended.borrow().clone().unwrap_or_default();
         let reported = self.reported.load(Ordering::Relaxed);
-        let passed = ended.verdict == Some(firedrill_check::Verdict::Pass);
+        let passed = ended.verdict == Some(firedrill_analysis::checks::Verdict::Pass);
         let dirty = ended.exit_code == i32::from(Exit::HealFailed.code());
         let unused = !self.loaded.load(Ordering::Relaxed) && !dirty;
         let contradicted = ended.results.as_ref().map_or(&[][..], |it| &it.contradicted_recoveries);

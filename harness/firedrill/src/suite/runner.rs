@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill_check::Verdict;
+use firedrill_analysis::checks::Verdict;
 use firedrill_core::base::Exit;
 
 use super::error::SuiteError;
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn negative_control_must_fail_as_expected() {
-        let finding = |name, verdict| firedrill_check::Finding {
+        let finding = |name, verdict| firedrill_analysis::checks::Finding {
             warning: None,
             name,
             verdict,

@@ -21,12 +21,14 @@ use std::{
 };
 
 use firedrill::{
+    analysis::{
+        metrics::{Measurement, recovery::Row},
+        verdict::BudgetVerdict,
+    },
     base::lock,
     check::Verdict,
     controller::{Controller, RunOutcome, RunResults, StartRequest},
     history::{self, Event, Phase},
-    recovery::{Measurement, Row},
-    report::BudgetVerdict,
 };
 use script::{Effect, Kind, Log, METRICS, Scope, Script, Truth, fault_id};
 use target::{TARGETS, Target};

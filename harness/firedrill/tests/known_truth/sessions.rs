@@ -10,6 +10,7 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill::{
+    analysis::metrics::Measurement,
     backend::Capability,
     base::{Exit, RunClock, lock},
     check::Verdict,
@@ -19,7 +20,6 @@ use firedrill::{
         SpecError, Toggle, register_fault,
     },
     history::{Class, FaultScope, GroupStatus, NodeStatus, ReadItem},
-    recovery::Measurement,
     register_system,
     scenario::{Findings, SystemEntry, SystemInfo, SystemSettings, Systems},
     system::capability,

@@ -5,12 +5,12 @@
 
 mod lanes;
 
+use firedrill_analysis::verdict::RunAnalysis;
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 use serde::Serialize;
 
 use self::lanes::{PlacedLane, place};
 use crate::{
-    analysis::RunAnalysis,
     headline::{Answer, answers, verdict_word},
     render_error::RenderError,
     timeline::{ClassSeries, PALETTE, SystemTimeline, Timeline},

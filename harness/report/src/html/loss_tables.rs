@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::table::Table;
-use crate::{
-    analysis::RunAnalysis,
-    losses::{Losses, Share},
+use firedrill_analysis::{
+    metrics::losses::{Losses, Share},
+    verdict::RunAnalysis,
 };
+
+use super::table::Table;
 
 /// A period names its nodes or keys if it has at most this many.
 const NAMES_MAX: usize = 5;

@@ -8,11 +8,13 @@ mod operation_tables;
 mod table;
 mod tables;
 
-use firedrill_check::{Checker as _, Verdict, linearizable};
+use firedrill_analysis::{
+    checks::{Checker as _, Verdict, linearizable},
+    verdict::RunAnalysis,
+};
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 
 use crate::{
-    analysis::RunAnalysis,
     headline::{answers, full_recovery, verdict_word},
     render_error::RenderError,
     timeline::{PALETTE, Timeline},

@@ -1,9 +1,8 @@
 //! The tables of admin operations, their phases and their moves.
 
-use firedrill_recovery::Measurement;
+use firedrill_analysis::metrics::{Measurement, admin::OperationMetrics};
 
 use super::table::{NO_VALUE, Table};
-use crate::operations::OperationMetrics;
 
 pub(super) fn operation_tables(operations: &[OperationMetrics]) -> Vec<Table> {
     vec![

@@ -2,12 +2,16 @@
 
 use std::cmp::Reverse;
 
-use firedrill_check::{Finding, Verdict};
-use firedrill_core::{
-    base::Nanos,
-    history::{FaultWindow, History},
+use firedrill_analysis::{
+    checks::{Finding, Verdict},
+    metrics::{
+        Measurement,
+        recovery::{self, ALL_CLIENTS, RUN},
+    },
+    verdict::{BudgetResult, BudgetVerdict, RunAnalysis},
+    window::History,
 };
-use firedrill_recovery::{self as recovery, ALL_CLIENTS, Measurement, RUN};
+use firedrill_core::{base::Nanos, history::FaultWindow};
 use serde::Serialize;
 
 use super::{
@@ -16,8 +20,6 @@ use super::{
     table::{NO_VALUE, Row, Table},
 };
 use crate::{
-    analysis::RunAnalysis,
-    budget::{BudgetResult, BudgetVerdict},
     fault_names,
     headline::{TABLE_METRICS, class_label, distinct_rows, is_main_row},
     nodes, pod_restarts,
@@ -105,7 +107,7 @@ fn checks(analysis: &RunAnalysis) -> Vec<Table> {
         .partition(|it| it.verdict == Verdict::Pass);
     others.sort_by_key(|it| Reverse(it.verdict));
     let row = |finding: &&Finding| {
-        let description = firedrill_check::checker_named(finding.name).map(|it| it.description());
+        let description = firedrill_analysis::checks::checker_named(finding.name).map(|it| it.description());
         let text = finding.counterexample.as_deref().or(finding.reason.as_deref());
         let text = text.or(description).unwrap_or_default().to_owned();
         Row {

@@ -1,5 +1,6 @@
 //! Tests of runs whose clients contradict the evidence of a fault.
 
+use firedrill_analysis::window::History;
 use firedrill_core::history::{DiskPowerLoss, DiskRecovery, NodeUnreachable, Unreachable};
 
 use super::*;
@@ -32,7 +33,9 @@ fn unreachable(why: Unreachable, ms: u64) -> Event {
     Event::custom(NodeUnreachable {
         system: "main".to_owned(),
         node: "n1".to_owned(),
-        fault: harmless().history().faults[0].id.clone(),
+        fault: History::new(harmless().header(), harmless().events()).faults[0]
+            .id
+            .clone(),
         why,
         at: Nanos::from_millis(ms),
         expires: Nanos::from_millis(60_000),
@@ -61,7 +64,11 @@ fn answer_from_an_unreachable_node_is_inconclusive() {
 
 #[test]
 fn node_may_answer_once_its_heal_is_requested_or_it_runs_again() {
-    let heal = harmless().history().faults[0].heal_requested.unwrap().0 / 1_000_000;
+    let heal = History::new(harmless().header(), harmless().events()).faults[0]
+        .heal_requested
+        .unwrap()
+        .0
+        / 1_000_000;
     for events in [
         vec![killed(heal)],
         vec![unreachable(Unreachable::CutOff, heal)],

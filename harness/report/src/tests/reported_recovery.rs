@@ -1,7 +1,8 @@
 //! Tests of the comparison between reported and final recovery metrics.
 
+use firedrill_analysis::verdict::RecoveryReported;
+
 use super::*;
-use crate::RecoveryReported;
 
 /// Analyzes a run with one fault from 5 s on. At 9 s its test was told of an outage until 6.2 s. `relapse` follows.
 fn analyze(recovered: bool, relapse: Option<(u64, u64)>, extra: Option<Event>) -> RunAnalysis {
@@ -10,7 +11,9 @@ fn analyze(recovered: bool, relapse: Option<(u64, u64)>, extra: Option<Event>) -
         ..script()
     };
     let early = analyze_script(&early);
-    let is_wanted = |row: &&firedrill_recovery::Row| row.fault != "run" && row.class == "send" && row.group == "all";
+    let is_wanted = |row: &&firedrill_analysis::metrics::recovery::Row| {
+        row.fault != "run" && row.class == "send" && row.group == "all"
+    };
     let row = early.rows().find(is_wanted).unwrap();
     let reported = Event::custom(RecoveryReported::new(Nanos::from_millis(9000), row, recovered));
     let mut script = script();

@@ -2,19 +2,21 @@
 
 use std::{cmp::Reverse, time::Duration};
 
+use firedrill_analysis::{
+    metrics::{Measurement, losses::Losses, recovery::Outage},
+    verdict::RunAnalysis,
+    window::{History, SystemView},
+};
 use firedrill_core::{
     base::Nanos,
-    history::{Class, FaultWindow, History, Phase, SystemView},
+    history::{Class, FaultWindow, Phase},
 };
-use firedrill_recovery::{Measurement, Outage};
 use serde::Serialize;
 
 use super::{milestones, ms};
 use crate::{
-    analysis::RunAnalysis,
     fault_names,
     headline::{is_main_class, slowest_recoveries},
-    losses::Losses,
 };
 
 /// The colour of a recovery that succeeded.

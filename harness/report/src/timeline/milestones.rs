@@ -1,8 +1,9 @@
 //! Maps the documented incident timeline onto the run's clock.
 
+use firedrill_analysis::window::History;
 use firedrill_core::{
     base::{Nanos, format_outage_offset},
-    history::{History, Phase},
+    history::Phase,
     plan::{self, Incident},
 };
 

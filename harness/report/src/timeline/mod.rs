@@ -5,9 +5,10 @@
 mod lanes;
 mod milestones;
 
+use firedrill_analysis::window::{History, SystemView};
 use firedrill_core::{
     base::{Nanos, millis},
-    history::{Class, History, Phase, SystemView},
+    history::{Class, Phase},
 };
 use serde::Serialize;
 
@@ -15,11 +16,12 @@ pub(crate) use self::{
     lanes::{Bar, Lane},
     milestones::milestones,
 };
-use crate::{
-    analysis::RunAnalysis,
-    headline::is_main_class,
-    series::{Bucket, width},
+use firedrill_analysis::{
+    metrics::series::{Bucket, width},
+    verdict::RunAnalysis,
 };
+
+use crate::headline::is_main_class;
 
 /// Defines the CSS classes that [`Bar::colour`] and [`ClassSeries::colour`] name.
 pub(crate) const PALETTE: &str = include_str!("palette.css");

@@ -2,20 +2,26 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use firedrill_analysis::{
+    metrics::{
+        Measurement,
+        recovery::{ALL_CLIENTS, Outage, RUN, Row},
+    },
+    verdict::RunAnalysis,
+    window::{History, SystemView},
+};
 use firedrill_core::{
     base::{
         Nanos,
         expr::{METRICS, Scope, Unit},
     },
     history::{
-        Class, FaultOutcome, FaultWindow, History, Migration, MigrationEnd, ProcessChange, SystemView, TraceIds,
-        Violation, phase_name,
+        Class, FaultOutcome, FaultWindow, Migration, MigrationEnd, ProcessChange, TraceIds, Violation, phase_name,
     },
 };
-use firedrill_recovery::{ALL_CLIENTS, Measurement, Outage, RUN, Row};
 
 use super::Span;
-use crate::{RunAnalysis, confirmed_data_loss};
+use crate::confirmed_data_loss;
 
 /// An outage is attributed to a fault that begins up to this much later.
 const ONSET_MARGIN: Duration = Duration::from_millis(250);

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use firedrill_analysis::{metrics::Measurement, verdict::RunAnalysis};
 use firedrill_core::{
     base::{Exit, Nanos, expr},
     history::{
@@ -18,8 +19,7 @@ use firedrill_core::{
         Outcome, phase_name,
     },
 };
-use firedrill_recovery::Measurement;
-use firedrill_report::{RunAnalysis, confirmed_data_loss, is_main_row, trace::run_attributes};
+use firedrill_report::{confirmed_data_loss, is_main_row, trace::run_attributes};
 use opentelemetry::{KeyValue, metrics::Meter};
 
 use self::{

@@ -1,8 +1,8 @@
+use firedrill_analysis::verdict::analyze_events;
 use firedrill_core::history::{
     build,
     synthetic::{Effect, OutageSpec, Script},
 };
-use firedrill_report::analyze_events;
 
 use super::*;
 use crate::{

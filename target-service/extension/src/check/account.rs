@@ -5,10 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_check::{CheckAccumulator, Checker, Monitor, describe, register_checker};
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, Monitor, describe, register_checker},
+    window::{History, Input, SystemView},
+};
 use firedrill_core::{
     base::Nanos,
-    history::{Class, History, Input, Operation, Outcome, Phase, Subject, SystemView},
+    history::{Class, Operation, Outcome, Phase, Subject},
 };
 
 use crate::{history::ChatSubject, workload::class};

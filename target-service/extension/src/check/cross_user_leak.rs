@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_check::{CheckAccumulator, Checker, Monitor, describe, register_checker};
-use firedrill_core::{
-    base::Nanos,
-    history::{History, Input, Item, Name, Sighting, SystemView},
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, Monitor, describe, register_checker},
+    window::{History, Input, Item, Name, Sighting, SystemView},
 };
+use firedrill_core::base::Nanos;
 
 use crate::history::{Memberships, Notice, memberships};
 

@@ -3,11 +3,11 @@
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
-use firedrill_core::{
-    base::Nanos,
-    history::{History, SystemView},
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{History, SystemView},
 };
+use firedrill_core::base::Nanos;
 
 use super::marks::{FinalLog, RunningMax, receipt_attempts};
 use crate::history::Notice;

@@ -7,10 +7,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{History, SystemView},
+};
 use firedrill_core::{
     base::{Nanos, Reorder},
-    history::{Class, History, Phase, SessionChange, SystemView},
+    history::{Class, Phase, SessionChange},
 };
 
 use crate::history::{PageHealth, StatusPageSample};

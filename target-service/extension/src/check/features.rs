@@ -5,11 +5,11 @@ use std::{
     time::Duration,
 };
 
-use firedrill_check::{CheckAccumulator, Checker, describe::timestamp, register_checker};
-use firedrill_core::{
-    base::Nanos,
-    history::{Class, History, SystemView},
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe::timestamp, register_checker},
+    window::{History, SystemView},
 };
+use firedrill_core::{base::Nanos, history::Class};
 
 use crate::{
     history::{FeatureEvent, Observation, Place},

@@ -6,11 +6,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
-use firedrill_core::{
-    base::Nanos,
-    history::{History, SessionChange, SystemView},
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{History, SystemView},
 };
+use firedrill_core::{base::Nanos, history::SessionChange};
 
 use crate::history::{Answer, QueryResult};
 

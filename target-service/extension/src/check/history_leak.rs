@@ -1,8 +1,10 @@
 //! Checks that a group member cannot read messages from before joining. A query result includes the log's last
 //! position, which identifies the membership span; the result must not start before that span.
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
-use firedrill_core::history::{History, SystemView};
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{History, SystemView},
+};
 
 use super::membership_leak::{group_logs, membership_spans};
 use crate::history::{Answer, QueryResult, memberships};

@@ -3,8 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
-use firedrill_core::history::{History, Outcome, SystemView};
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{History, SystemView},
+};
+use firedrill_core::history::Outcome;
 
 use crate::history::{ChangeKind, ChatSubject, group_changes, memberships};
 

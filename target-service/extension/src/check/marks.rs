@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::{
-    base::Nanos,
-    history::{Attempt, Outcome, SystemView},
-};
+use firedrill_analysis::window::{Attempt, SystemView};
+use firedrill_core::{base::Nanos, history::Outcome};
 
 use crate::history::{ChatSubject, Marks, group_changes};
 

@@ -3,8 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
-use firedrill_core::history::{History, SystemView};
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{History, SystemView},
+};
 
 use crate::history::{Answer, Membership, Memberships, Notice, QueryResult, memberships};
 

@@ -3,8 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_check::{CheckAccumulator, Checker, DeliveryIndex, DeliveryStatus, describe, register_checker};
-use firedrill_core::history::{CommitStatus, History, SystemView};
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, DeliveryIndex, DeliveryStatus, describe, register_checker},
+    window::{CommitStatus, History, SystemView},
+};
 
 use super::membership_leak::{group_logs, membership_spans};
 use crate::history::memberships;

@@ -1,8 +1,11 @@
 //! Checks that a group has at most 200 members and accepts messages only from members. The group's log orders joins,
 //! leaves and messages, so it shows both.
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
-use firedrill_core::history::{History, Outcome, SystemView};
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{History, SystemView},
+};
+use firedrill_core::history::Outcome;
 
 use super::membership_leak::membership_spans;
 use crate::history::{ChatSubject, memberships};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
-use firedrill_core::{
-    base::Nanos,
-    history::{History, Outcome, SystemView},
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{History, SystemView},
 };
+use firedrill_core::{base::Nanos, history::Outcome};
 
 use crate::history::ChatSubject;
 

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_check::{CheckAccumulator, Checker, Monitor, describe, register_checker};
-use firedrill_core::{
-    base::Nanos,
-    history::{History, Input, Notification, SystemView},
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, Monitor, describe, register_checker},
+    window::{History, Input, SystemView},
 };
+use firedrill_core::{base::Nanos, history::Notification};
 
 use super::marks::{RunningMax, receipt_attempts};
 use crate::history::{Answer, Notice, QueryResult};

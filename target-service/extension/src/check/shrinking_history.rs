@@ -4,14 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
-use firedrill_core::{
-    base::Nanos,
-    history::{History, ReadItem, SystemView},
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{History, SystemView},
 };
+use firedrill_core::{base::Nanos, history::ReadItem};
 
-use super::marks::RunningMax;
-use super::membership_leak::group_logs;
+use super::{marks::RunningMax, membership_leak::group_logs};
 use crate::history::{Answer, Memberships, QueryResult, Thread, memberships};
 
 pub(crate) struct ShrinkingHistory;

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use firedrill_check::{
+use firedrill_analysis::checks::{
     Finding, Verdict, all, checker_named, evaluate, registered_names,
     testing::{Mutation, assert_passed, assert_verdicts},
 };

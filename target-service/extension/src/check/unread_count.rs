@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_check::{CheckAccumulator, Checker, describe, register_checker};
-use firedrill_core::{
-    base::Nanos,
-    history::{CommitStatus, HarnessKind, History, SystemView},
+use firedrill_analysis::{
+    checks::{CheckAccumulator, Checker, describe, register_checker},
+    window::{CommitStatus, History, SystemView},
 };
+use firedrill_core::{base::Nanos, history::HarnessKind};
 
 use super::marks::FinalLog;
 use crate::history::{Answer, QueryResult, Thread, UNREAD_MAX};

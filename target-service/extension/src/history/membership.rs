@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::history::SystemView;
+use firedrill_analysis::window::SystemView;
 
 use super::social::{GroupChange, group_changes};
 

@@ -12,7 +12,7 @@ mod tests;
 mod user_state;
 
 pub use features::{FeatureEvent, Observation, Place};
-use firedrill_core::history::{HistoryExtension, SystemView, register_history_extension};
+use firedrill_analysis::window::{HistoryExtension, SystemView, register_history_extension};
 pub use gateway::{DiscoverySample, GatewaySample, GatewayStats};
 pub use membership::{Membership, MembershipSpan, Memberships, memberships};
 pub use social::{Answer, ChangeKind, Contact, GroupChange, Notice, QueryResult, group_changes};
@@ -25,10 +25,6 @@ struct ChatHistory;
 impl HistoryExtension for ChatHistory {
     fn name(&self) -> &'static str {
         "chat"
-    }
-
-    fn application_errors(&self) -> &'static [&'static str] {
-        &["GROUP_FULL", "NOT_MEMBER", "NO_SUCH_CONVERSATION"]
     }
 
     fn is_independent(&self, plan: &firedrill_core::plan::RecordedPlan, from: &str, to: &str) -> bool {
@@ -46,3 +42,4 @@ impl HistoryExtension for ChatHistory {
 }
 
 register_history_extension!(ChatHistory);
+firedrill_core::register_application_errors!(&["GROUP_FULL", "NOT_MEMBER", "NO_SUCH_CONVERSATION"]);

@@ -1,8 +1,9 @@
 //! History types for groups, contacts, notifications and query results. See docs/history-format.md.
 
+use firedrill_analysis::window::StoredRead;
 use firedrill_core::{
     base::Nanos,
-    history::{ClientRead, CustomChange, CustomEvent, CustomNotice, ReadItem, StoredRead, register_payload},
+    history::{ClientRead, CustomChange, CustomEvent, CustomNotice, ReadItem, register_payload},
 };
 use serde::{Deserialize, Serialize};
 

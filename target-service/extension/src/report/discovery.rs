@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use firedrill_core::{
-    base::Nanos,
-    history::{History, Phase, SystemView},
-};
+use firedrill_analysis::window::{History, SystemView};
+use firedrill_core::{base::Nanos, history::Phase};
 use serde::Serialize;
 
 use crate::history::DiscoverySample;

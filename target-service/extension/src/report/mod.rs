@@ -3,7 +3,7 @@
 mod discovery;
 mod registry;
 
-use firedrill_core::history::History;
+use firedrill_analysis::window::History;
 use firedrill_report::{ReportExtension, Section, register_report_extension};
 use serde::Serialize;
 use serde_json::json;

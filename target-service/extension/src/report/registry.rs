@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::history::{History, SystemView};
+use firedrill_analysis::window::{History, SystemView};
 use serde::Serialize;
 
 use crate::history::{GatewaySample, GatewayStats};

@@ -12,10 +12,13 @@ use std::sync::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use firedrill_check::{Finding, Verdict};
+use firedrill_analysis::{
+    checks::{Finding, Verdict},
+    window::History,
+};
 use firedrill_core::{
     base::Nanos,
-    history::{Delivered, Event, Header, History, Operation, Outcome, ReadBack, SessionChange, Subject},
+    history::{Delivered, Event, Header, Operation, Outcome, ReadBack, SessionChange, Subject},
 };
 use firedrill_proto::chat::v1::{PeerMessage, SubscribeRequest};
 use firedrill_workload::{
@@ -256,10 +259,10 @@ fn settings(value: serde_json::Value) -> serde_json::Map<String, serde_json::Val
 /// Asserts that no check finds a violation in the recording, and that the `decided` ones pass.
 fn assert_passes(recorder: &Recorder, decided: &[&str]) -> History {
     let history = History::new(recorder.recorded().header, recorder.recorded().events);
-    let findings: Vec<Finding> = firedrill_check::evaluate(
+    let findings: Vec<Finding> = firedrill_analysis::checks::evaluate(
         recorder.recorded().header,
         recorder.recorded().events,
-        firedrill_check::all(),
+        firedrill_analysis::checks::all(),
     );
     assert!(findings.iter().all(|it| it.violated == 0), "{findings:#?}");
     for name in decided {

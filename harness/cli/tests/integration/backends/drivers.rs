@@ -7,6 +7,7 @@ use std::{
 };
 
 use firedrill::{check::Verdict, report};
+use firedrill_analysis::verdict::analyze;
 use serde_json::{Value, json};
 
 use super::{
@@ -147,7 +148,7 @@ pub(super) fn validate_and_run_refuse_what_the_driver_lacks() {
 pub(super) fn leader_kills_wait_for_replicas_and_measure_failover_without_terms() {
     let steps = json!([{ "at": "0s", "every": "1500ms", "times": 2, "kill": "leader", "heal_after": "300ms" }]);
     let run = scenario("queue", steps).expect(0, &[]);
-    let analysis = report::analyze(&run.bench.path("out")).unwrap();
+    let analysis = analyze(&run.bench.path("out")).unwrap();
     let [first, second] = &analysis.history.faults[..] else {
         panic!("expected two faults");
     };

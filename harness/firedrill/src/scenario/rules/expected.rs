@@ -1,6 +1,6 @@
 //! Validates the steady state, thresholds and selected checks.
 
-use firedrill_check as check;
+use firedrill_analysis::checks as check;
 use firedrill_core::base::{
     Exit, Expr, HumanDuration,
     expr::{Op, Scope},

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use firedrill_analysis::metrics::recovery::RUN;
 use firedrill_core::base::{
     Expr, did_you_mean,
     expr::{EVERY_FAULT, OPERATION, Scope},
 };
 use firedrill_fault::{FaultGroup, interrupt_id};
-use firedrill_recovery::RUN;
 
 use super::loads::classes;
 use crate::scenario::{ClientKind, Scenario, Step, SystemEntry};

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use firedrill_check::{Finding, all, evaluate};
+use firedrill_analysis::checks::{Finding, all, evaluate};
 use firedrill_core::{
     base::Nanos,
     history::{

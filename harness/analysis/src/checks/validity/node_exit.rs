@@ -1,0 +1,138 @@
+//! Checks that no process of the system exited unless the run stopped it, removed it or applied a fault that allows it.
+//! An exit before the steady state is a failed start, which makes the run inconclusive.
+
+use firedrill_core::history::{FaultWindow, Phase, ProcessChange, ProcessEvent};
+
+use crate::{
+    checks::{CheckAccumulator, Checker, Monitor, Policy, describe},
+    window::{History, Input, SystemView},
+};
+
+pub(crate) struct NodeExit;
+
+impl Checker for NodeExit {
+    fn name(&self) -> &'static str {
+        "node-exit"
+    }
+
+    fn description(&self) -> &'static str {
+        "no process exited unexpectedly"
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            mandatory: true,
+            ..Policy::default()
+        }
+    }
+
+    fn monitor(&self) -> Option<Monitor> {
+        let mut undecided = Vec::new();
+        Some(Monitor::new(move |input, history, _, tally| match input {
+            Input::Process(process) => match process.change {
+                ProcessChange::Started => tally.add_assertions(1),
+                ProcessChange::Ended { asked_for: false, .. } if may_be_excused_later(history, process) => {
+                    undecided.push((*process).clone())
+                }
+                ProcessChange::Ended { asked_for: false, .. } => check_exit(history, process, tally),
+                _ => {}
+            },
+            Input::End => undecided.iter().for_each(|exit| check_exit(history, exit, tally)),
+            _ => {}
+        }))
+    }
+
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised("no process was started");
+    }
+}
+
+/// A fault's effect and its heal, and a change of membership, are recorded some time after they happen.
+fn may_be_excused_later(history: &History, exit: &ProcessEvent) -> bool {
+    let is_open = |fault: &FaultWindow| fault.effects.may_exit && fault.healed.is_none();
+    let mut migrations = history.migrations.iter();
+    history.faults_of(&exit.system).any(is_open) || migrations.any(|it| it.system == exit.system && it.ended.is_none())
+}
+
+fn check_exit(history: &History, exit: &ProcessEvent, tally: &mut CheckAccumulator) {
+    let ProcessChange::Ended { how, .. } = &exit.change else {
+        return;
+    };
+    if exit.at >= history.tear_down() || fault_allows_exit(history, exit) || was_removed(history, exit) {
+        return;
+    }
+    let (node, pid, at) = (&exit.node, exit.pid, describe::timestamp(exit.at));
+    let message = format!("{node} (pid {pid}) exited unexpectedly at {at}: {how}");
+    match history.phases.start(Phase::Steady) {
+        Some(steady) if steady <= exit.at => tally.violated(exit.at, || message),
+        _ => tally.inconclusive(|| format!("{message}; the system was still starting, so see the node's log")),
+    }
+}
+
+/// Some servers exit when they learn that they are no longer a member.
+fn was_removed(history: &History, exit: &ProcessEvent) -> bool {
+    history.membership_at(&exit.system, exit.at).get(&*exit.node) == Some(&false)
+}
+
+fn fault_allows_exit(history: &History, exit: &ProcessEvent) -> bool {
+    history.faults_of(&exit.system).any(|fault| {
+        fault.effects.may_exit
+            && fault.targets.contains(&exit.node)
+            && fault.effective.is_some_and(|from| from <= exit.at)
+            && fault.healed.is_none_or(|to| exit.at <= to)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_core::{
+        base::Nanos,
+        history::{
+            Event,
+            fixture::script,
+            synthetic::{Effect, OutageSpec, Script},
+        },
+    };
+
+    use super::*;
+    use crate::checks::Verdict;
+
+    /// Returns the verdict if `node` exits at `ms`, with a fault on n1 from 6 s to 8 s.
+    fn verdict(may_exit: bool, node: &str, ms: u64) -> Verdict {
+        let script = Script {
+            outages: vec![OutageSpec::ms(6000, 8000, Effect::Slow(1.0))],
+            ..script()
+        };
+        let mut events = script.events();
+        for event in &mut events {
+            if let Event::Fault(fault) = event {
+                fault.effects.may_exit = may_exit;
+            }
+        }
+        events.push(Event::Process(ProcessEvent {
+            at: Nanos::from_millis(ms),
+            system: "main".to_owned(),
+            node: node.to_owned(),
+            pid: 1,
+            change: ProcessChange::Ended {
+                how: "exit 1".to_owned(),
+                asked_for: false,
+            },
+        }));
+        crate::checks::evaluate(script.header(), events, &[&NodeExit])[0].verdict
+    }
+
+    #[test]
+    fn exit_before_the_steady_state_is_no_violation() {
+        assert_eq!(verdict(false, "n1", 500), Verdict::Unknown);
+    }
+
+    #[test]
+    fn only_the_target_of_a_fault_that_allows_it_may_exit() {
+        assert_eq!(verdict(true, "n1", 7000), Verdict::Pass);
+        assert_eq!(verdict(false, "n1", 7000), Verdict::Fail);
+        for (node, ms) in [("n2", 7000), ("n1", 5000), ("n1", 9000)] {
+            assert_eq!(verdict(true, node, ms), Verdict::Fail, "{node} {ms}");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Goodput: the rate of successful operations during a fault, relative to the steady phase.
+//!
+//! Operations count at their completion time, not their scheduled time, so one that succeeds only after the heal does
+//! not count.
+
+use std::time::Duration;
+
+use firedrill_core::{base::Nanos, history::Phase};
+
+use crate::{
+    metrics::{
+        Measurement,
+        recovery::{
+            baseline::Baseline,
+            episode::Episode,
+            sample::{Sample, count},
+            sample_index::SampleIndex,
+            thinning::rank,
+        },
+    },
+    window::History,
+};
+
+/// Minimum number of successes in the steady phase for a meaningful ratio.
+const SUCCESSES_MIN: usize = 20;
+/// Minimum window length for a meaningful rate, in seconds.
+const WINDOW_MIN_S: f64 = 1.0;
+
+/// Returns successes per second from the fault's effect to its heal, divided by the rate in the steady phase.
+#[must_use]
+pub(crate) fn goodput(
+    history: &History,
+    episode: &Episode,
+    samples: &SampleIndex<'_>,
+    baseline: Option<Baseline>,
+) -> Measurement {
+    let Some(steady) = history.phases.window(Phase::Steady, history.ended) else {
+        return Measurement::Unresolved;
+    };
+    let during = (
+        episode.effective,
+        episode.healed.unwrap_or(episode.horizon).min(episode.horizon),
+    );
+    goodput_ratio(samples, baseline, steady, during)
+}
+
+fn goodput_ratio(
+    samples: &SampleIndex<'_>,
+    baseline: Option<Baseline>,
+    steady: (Nanos, Nanos),
+    during: (Nanos, Nanos),
+) -> Measurement {
+    let seconds = |(from, to): (Nanos, Nanos)| to.since(from).as_secs_f64();
+    if seconds(steady) < WINDOW_MIN_S || seconds(during) < WINDOW_MIN_S {
+        return Measurement::Unresolved;
+    }
+    // No dropped sample is in flight at either end.
+    let dropped_before = |at| rank(samples.all, samples.count_before(at)) - samples.count_before(at);
+    let successes_in = |(from, to)| {
+        let kept = samples.successes_from(from).len() - samples.successes_from(to).len();
+        kept + dropped_before(to) - dropped_before(from)
+    };
+    // The samples start with the steady phase, so they lack the successes that were in flight at its start.
+    let carried_over = baseline.map_or(0, |it| it.carried_over);
+    let (before, during_fault) = (carried_over + successes_in(steady), successes_in(during));
+    if before < SUCCESSES_MIN {
+        return Measurement::Unresolved;
+    }
+    let of = |successes: f64| (successes / seconds(during)) / (count(before) / seconds(steady));
+    let value = of(count(during_fault));
+    // Allow one success per window, plus those that crossed an edge because of harness lag.
+    let moved = |(from, to)| 1 + samples.delayed_across(from) + samples.delayed_across(to);
+    let bound = of(count(moved(during))) + value * count(moved(steady)) / count(before);
+    let rounded = |value: f64| (value * 1e4).round() / 1e4;
+    // An operation that a stall delayed might have had the other outcome, had it been sent on time.
+    let normal = baseline.map_or(Duration::MAX, |it| it.normal_latency());
+    let scheduled = &samples.all[samples.count_before(during.0)..samples.count_before(during.1)];
+    let is_moved = |s: &Sample<'_>| s.ok && (s.done.minus(s.lag)..=s.done).contains(&during.1);
+    // Only its acknowledgement shows that the message of a delivery was sent on time.
+    let is_on_time = |s: &Sample<'_>| {
+        let reached = s.waiting_since.get().map(|at| at.max(s.sent));
+        reached.is_some_and(|at| at.since(s.intended) <= normal)
+    };
+    let is_only_recorded_late = |s: &Sample<'_>| s.ok && is_on_time(s) && baseline.is_some_and(|it| it.is_held(s));
+    let (mut stalled_until, mut counted, mut uncounted) = (Nanos(0), 0, 0);
+    for sample in scheduled
+        .iter()
+        .filter(|s| !s.lag.is_zero() && !is_only_recorded_late(s))
+    {
+        if sample.lag > normal {
+            stalled_until = stalled_until.max(sample.intended.plus(sample.lag));
+        }
+        // The last operations of a stall have little lag, but are delayed too.
+        if sample.intended < stalled_until && !is_moved(sample) {
+            match sample.ok && sample.done < during.1 {
+                true => counted += 1,
+                false => uncounted += 1,
+            }
+        }
+    }
+    Measurement::Value {
+        value: rounded(value),
+        below: rounded(bound + of(count(counted))),
+        above: rounded(bound + of(count(uncounted))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::recovery::tests::{at, sample};
+
+    /// Returns one operation every 10 ms. One in every `of` succeeds, and each completes `late` ms after its scheduled
+    /// time.
+    fn samples(from: u64, to: u64, of: u64, late: u64) -> Vec<Sample<'static>> {
+        let sample = |n: u64| sample(n * 10, late, n.is_multiple_of(of));
+        (from / 10..to / 10).map(sample).collect()
+    }
+
+    fn assert_near(measurement: Measurement, expected: f64) {
+        let (Some(value), Some(bound)) = (measurement.value(), measurement.bound()) else {
+            panic!("{measurement:?}")
+        };
+        assert!(
+            (value - expected).abs() <= bound + 1e-9 && bound < 0.05,
+            "{value} with a bound of {bound}, {expected}"
+        );
+    }
+
+    #[test]
+    fn half_the_successes_give_half_the_goodput() {
+        let mut all = samples(0, 5000, 1, 1);
+        all.extend(samples(5000, 15_000, 2, 1));
+        assert_near(
+            goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(15_000))),
+            0.5,
+        );
+    }
+
+    #[test]
+    fn successes_after_heal_do_not_count() {
+        let mut all = samples(0, 5000, 1, 1);
+        all.extend(samples(5000, 10_000, 1, 6000));
+        assert_near(
+            goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(10_000))),
+            0.0,
+        );
+    }
+
+    #[test]
+    fn harness_lag_across_edge_widens_bound() {
+        let mut all = samples(0, 15_000, 1, 1);
+        let on_time = goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(10_000)));
+        for sample in all
+            .iter_mut()
+            .filter(|s| s.intended >= at(9900) && s.intended < at(10_100))
+        {
+            sample.lag = at(10_100).since(sample.intended);
+            sample.done = at(10_101);
+        }
+        let late = goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(10_000)));
+        // Ten of 500 successes crossed the edge.
+        assert!((late.value().unwrap() - 0.98).abs() < 1e-9, "{late:?}");
+        assert!((late.value().unwrap() - 1.0).abs() <= late.bound().unwrap(), "{late:?}");
+        assert!(on_time.bound().unwrap() < 0.005, "{on_time:?}");
+    }
+
+    /// The service delivers after 500 ms. A stall delays the messages of 400 ms, which might have been lost had
+    /// they been sent on time.
+    #[test]
+    fn slow_delivery_of_a_message_that_was_sent_late_widens_the_bound() {
+        let baseline = Baseline {
+            success_min: 0.999,
+            p99_max: Duration::from_secs(2),
+            success: 1.0,
+            p99: Duration::from_millis(1),
+            operations: 500,
+            carried_over: 0,
+        };
+        for (is_sent_late, least) in [(true, 0.94), (false, 1.0)] {
+            let mut all = samples(0, 15_000, 1, 1);
+            for sample in &mut all[600..640] {
+                (sample.lag, sample.done) = (at(6400).since(sample.intended), at(6900));
+                if is_sent_late {
+                    sample.waiting_since = Some(at(6401)).into();
+                }
+            }
+            let index = SampleIndex::new(&all);
+            let goodput = goodput_ratio(&index, Some(baseline), (at(0), at(5000)), (at(5000), at(10_000)));
+            assert!((least - 0.03..least).contains(&goodput.low().unwrap()), "{goodput:?}");
+        }
+    }
+
+    #[test]
+    fn unresolved_with_too_little_data() {
+        let all = samples(0, 5000, 1, 1);
+        assert_eq!(
+            goodput_ratio(&SampleIndex::new(&all), None, (at(0), at(5000)), (at(5000), at(5900))),
+            Measurement::Unresolved
+        );
+        assert_eq!(
+            goodput_ratio(
+                &SampleIndex::new(&all[..10]),
+                None,
+                (at(0), at(5000)),
+                (at(5000), at(9000))
+            ),
+            Measurement::Unresolved
+        );
+    }
+}

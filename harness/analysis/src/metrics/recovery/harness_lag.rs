@@ -1,0 +1,218 @@
+//! Estimates the harness's own lag over time, which adds to the error bounds of measurements.
+//!
+//! The generator shares its threads with the tasks that record responses, deliveries and session changes. If an
+//! operation was sent late, those tasks were stalled too, so an event recorded just afterwards may be equally old. This
+//! is the only evidence of stalls shorter than the workload's `STALL_MIN`.
+
+use std::time::Duration;
+
+use firedrill_core::{
+    base::{Nanos, sort_nearly_sorted},
+    history::{ClockError, DriverDelay, Trigger},
+};
+
+use crate::window::{LogicalOp, SystemView};
+
+/// A lag of at least this much exceeds the timer resolution and indicates a stall.
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(2);
+/// The workload reports a stall this long, which makes the run inconclusive.
+const UNDETECTED_MAX: Duration = Duration::from_millis(500);
+/// Time allowed after a stall for processing everything that was delayed.
+pub(crate) const CATCH_UP: Duration = Duration::from_millis(20);
+/// In a long history, sends that are at most this far apart are stored as one interval.
+const RESOLUTION: Duration = Duration::from_millis(5);
+
+/// Returns how late the first attempt was sent. Returns `None` for classes that wait on other events before sending,
+/// such as a reconnect.
+pub(crate) fn lag(operation: &LogicalOp<'_>) -> Option<Duration> {
+    match operation.class.info().trigger {
+        Trigger::Setup | Trigger::Connection => None,
+        Trigger::Schedule | Trigger::Check => Some(operation.sent.since(operation.intended)),
+    }
+}
+
+/// The times at which one system's load generator was stalled.
+#[derive(Debug, Default)]
+pub(crate) struct HarnessLag {
+    /// Sorted send times. The harness was running at each of them.
+    sent: Vec<Nanos>,
+    /// Whether `sent` has only the first and last send of each interval. See [`RESOLUTION`].
+    is_coarse: bool,
+    /// Disjoint stalls, each from the last send before it until all delayed operations were sent.
+    stalls: Vec<(Nanos, Nanos)>,
+    /// The end of each consecutive interval, with the driver's longest delay in it.
+    driver: Vec<(Nanos, Duration)>,
+    /// The largest clock error of a remote load generator.
+    clock_error: Duration,
+}
+
+impl HarnessLag {
+    pub(crate) fn of<'a>(
+        system: &SystemView,
+        operations: impl Iterator<Item = LogicalOp<'a>>,
+        is_coarse: bool,
+    ) -> Self {
+        let sent = operations.filter_map(|it| Some((it.intended, it.intended.plus(lag(&it)?))));
+        let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
+        Self {
+            clock_error: Duration::from_nanos(clock_error.unwrap_or(0)),
+            driver: system
+                .events::<DriverDelay>()
+                .map(|it| (it.at, it.round_trip()))
+                .collect(),
+            ..Self::new(sent, is_coarse)
+        }
+    }
+
+    /// Returns how long the driver may have held a request that was sent, or a response that arrived, at `at`,
+    /// plus the error of remote clocks.
+    pub(crate) fn driver_delay_at(&self, at: Nanos) -> Duration {
+        let interval = self.driver.partition_point(|(until, _)| *until < at);
+        // A response that a stall held back may arrive just after the ping that ended the interval.
+        let previous = interval.checked_sub(1).map(|index| &self.driver[index]);
+        let previous = previous.filter(|(until, _)| until.plus(CATCH_UP) >= at);
+        let delays = previous.into_iter().chain(self.driver.get(interval));
+        delays.map(|(_, delay)| *delay).max().unwrap_or_default() + self.clock_error
+    }
+
+    /// Builds the index from (scheduled, sent) pairs sorted by scheduled time.
+    fn new(operations: impl Iterator<Item = (Nanos, Nanos)>, is_coarse: bool) -> Self {
+        let mut late = Self {
+            is_coarse,
+            ..Self::default()
+        };
+        let mut last_send = Nanos(0);
+        for (intended, sent) in operations {
+            if sent.since(intended) >= STALL_THRESHOLD {
+                match late.stalls.last_mut() {
+                    Some((_, until)) if intended <= *until => *until = sent.max(*until),
+                    _ => late.stalls.push((last_send.min(intended), sent)),
+                }
+            }
+            last_send = last_send.max(sent);
+            match late.sent.last_mut() {
+                _ if !is_coarse => late.sent.push(sent),
+                Some(last) if sent <= last.plus(RESOLUTION) => *last = last_send,
+                _ => late.sent.extend([sent; 2]),
+            }
+        }
+        sort_nearly_sorted(&mut late.sent, |it| *it);
+        late
+    }
+
+    /// Returns how old an event recorded at `at` may be, based on stalls that delayed an operation and on the
+    /// driver's delay.
+    pub(crate) fn known_lag_at(&self, at: Nanos) -> Duration {
+        let next = self.stalls.partition_point(|(from, _)| *from < at);
+        let last = next.checked_sub(1).map(|index| self.stalls[index]);
+        let stall = last.filter(|(_, until)| until.plus(CATCH_UP) >= at);
+        stall.map_or(Duration::ZERO, |(from, _)| at.since(from)) + self.driver_delay_at(at)
+    }
+
+    /// Returns how old an event recorded at `at` may be, in nanoseconds. Also covers undetected stalls since the last
+    /// send.
+    pub(crate) fn at(&self, at: Nanos) -> u64 {
+        let next = self.sent.partition_point(|sent| *sent < at);
+        let last_send = next.checked_sub(1).map(|index| self.sent[index]);
+        let since_last_send = last_send.map_or(Duration::ZERO, |last_send| at.since(last_send));
+        let is_busy = self.is_coarse && next % 2 == 1;
+        let most = if is_busy { RESOLUTION } else { UNDETECTED_MAX };
+        Nanos::from_duration(since_last_send.min(most).max(self.known_lag_at(at))).0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::recovery::tests::at;
+
+    /// One operation every 10 ms. Those due in a stall from 1000 to 1200 ms are sent when it ends.
+    fn with_stall() -> HarnessLag {
+        HarnessLag::new(
+            (0..300).map(|n| {
+                let intended = at(n * 10 + 5);
+                let stalls = intended >= at(1000) && intended < at(1200);
+                (intended, if stalls { at(1200) } else { intended })
+            }),
+            false,
+        )
+    }
+
+    #[test]
+    fn lag_after_stall_reaches_back_to_last_send() {
+        let late = with_stall();
+        for recorded in [1200, 1205, 1220] {
+            assert_eq!(
+                late.known_lag_at(at(recorded)),
+                Duration::from_millis(recorded - 995),
+                "at {recorded}"
+            );
+            assert_eq!(late.at(at(recorded)), at(recorded - 995).0, "at {recorded}");
+        }
+    }
+
+    #[test]
+    fn lag_outside_stall_is_at_most_the_spacing() {
+        let late = with_stall();
+        for recorded in [7, 990, 1221, 1300, 2500] {
+            assert_eq!(late.known_lag_at(at(recorded)), Duration::ZERO, "at {recorded}");
+            assert!(late.at(at(recorded)) <= at(10).0, "at {recorded}");
+        }
+    }
+
+    #[test]
+    fn lag_does_not_keep_growing_after_the_load() {
+        assert_eq!(with_stall().at(at(20_000)), at(500).0);
+    }
+
+    #[test]
+    fn lag_within_timer_resolution_is_ignored() {
+        let late = HarnessLag::new((0..300).map(|n| (at(n * 10), at(n * 10 + 1))), false);
+        assert!((0..3000).all(|recorded| late.known_lag_at(at(recorded)).is_zero()));
+    }
+
+    #[test]
+    fn overlapping_stalls_are_merged() {
+        // The second stall begins before the operations delayed by the first are sent.
+        let late = HarnessLag::new(
+            [(0, 0), (100, 300), (250, 500), (480, 500), (600, 600)]
+                .map(|(i, s)| (at(i), at(s)))
+                .into_iter(),
+            false,
+        );
+        assert_eq!(late.stalls, [(at(0), at(500))]);
+        assert_eq!(late.known_lag_at(at(500)), Duration::from_millis(500));
+    }
+
+    #[test]
+    fn driver_delay_adds_to_the_lag_of_its_interval() {
+        let delays = [(100, 1), (400, 300), (500, 1)];
+        let late = HarnessLag {
+            driver: delays.map(|(until, ms)| (at(until), Duration::from_millis(ms))).into(),
+            ..HarnessLag::default()
+        };
+        let lags = [50, 150, 400, 410, 450].map(|ms| late.known_lag_at(at(ms)).as_millis());
+        assert_eq!(lags, [1, 300, 300, 300, 1]);
+    }
+
+    #[test]
+    fn coarse_lag_is_at_most_the_resolution_higher() {
+        let sends = || {
+            (0..3000)
+                .filter(|ms| ms % 500 < 400)
+                .map(|ms| (at(ms), at(ms + ms % 2)))
+        };
+        let (exact, coarse) = (HarnessLag::new(sends(), false), HarnessLag::new(sends(), true));
+        assert_eq!(coarse.sent.len(), 12);
+        for ms in 0..4000 {
+            let least = exact.at(at(ms));
+            assert!((least..=least + at(5).0).contains(&coarse.at(at(ms))), "at {ms}");
+        }
+    }
+
+    #[test]
+    fn no_operations_means_no_lag() {
+        let late = HarnessLag::default();
+        assert_eq!((late.at(at(7)), late.known_lag_at(at(7))), (0, Duration::ZERO));
+    }
+}

@@ -1,0 +1,183 @@
+//! One row of the recovery table.
+
+use std::collections::BTreeMap;
+
+use firedrill_core::history::Class;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::metrics::{
+    Measurement,
+    recovery::{episode::RUN, gaps::ClientGaps, sample::ALL_CLIENTS},
+};
+
+/// An alias, because serde would borrow a `&str` from its input.
+type ClassName = &'static str;
+
+fn class_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClassName, D::Error> {
+    Class::deserialize(deserializer).map(Class::name)
+}
+
+/// One row of the recovery table. Times without `_after_heal` count from the fault's effect.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Row {
+    /// The fault's id, or `run`.
+    pub fault: String,
+    /// The system.
+    pub system: String,
+    /// The operation class.
+    #[serde(deserialize_with = "class_name")]
+    pub class: ClassName,
+    /// `all`, or a label such as `zone:europe`.
+    pub group: String,
+    /// Whether the fault needed healing, so that metrics from the heal apply.
+    #[serde(skip)]
+    pub heals: bool,
+    /// Time to the first client-visible error or latency above the baseline limit.
+    pub time_to_impact_ms: Measurement,
+    /// Time to the system's first reaction.
+    pub detect_ms: Measurement,
+    /// Time until a new leader reports itself.
+    pub failover_ms: Measurement,
+    /// Time to the first success that depended on the affected shard.
+    pub time_to_first_success_ms: Measurement,
+    /// Time to the end of the last relapse.
+    pub time_to_recover_ms: Measurement,
+    /// Time from the heal to the first success that depended on the affected shard.
+    pub time_to_first_success_after_heal_ms: Measurement,
+    /// Time from the heal to the end of the last relapse.
+    pub time_to_recover_after_heal_ms: Measurement,
+    /// Time from the heal until the backlog returns to its earlier level.
+    pub drained_after_heal_ms: Measurement,
+    /// Time from the heal until 99% of sessions have reconnected.
+    pub sessions_back_after_heal_ms: Measurement,
+    /// Time from the heal until each group has as many caught-up replicas as before, on any nodes.
+    pub replica_catch_up_ms: Measurement,
+    /// Time from the heal until operations, sessions and the backlog have all recovered.
+    pub time_to_full_recovery_ms: Measurement,
+    /// Time from the heal until the status page reports all clear.
+    pub all_clear_after_heal_ms: Measurement,
+    /// The longest time in which a shard, key, session, recipient or node got no success.
+    pub worst_gap_ms: Measurement,
+    /// Total time outside the baseline.
+    pub downtime_ms: Measurement,
+    /// How many times the service left the baseline again.
+    pub relapses: Measurement,
+    /// The largest fraction of bad operations in one window after the first recovery.
+    pub second_dip: Measurement,
+    /// The area between the goodput before and during the fault, in user-seconds.
+    pub lost_user_seconds: Measurement,
+    /// Successes per second during the fault, relative to the steady phase.
+    pub goodput: Measurement,
+    /// Mean attempts per operation during the fault.
+    pub amplification: Measurement,
+    /// The largest error bound among this row's times, in milliseconds.
+    pub bound_ms: f64,
+    /// The error bound of each time, in milliseconds.
+    pub bounds_ms: BTreeMap<String, f64>,
+    /// The smallest and the largest value that each time may have, in milliseconds.
+    pub intervals_ms: BTreeMap<String, [f64; 2]>,
+    /// The error bound of each other metric, in that metric's unit.
+    pub bounds: BTreeMap<String, f64>,
+    /// `time_to_recover_ms` for other success ratios.
+    pub time_to_recover_at_ms: BTreeMap<String, Measurement>,
+    /// The distribution of each client's longest latency.
+    pub client_gap_ms: Option<ClientGaps>,
+}
+
+fn times(row: &Row) -> [(&'static str, &Measurement); 14] {
+    [
+        ("time_to_impact_ms", &row.time_to_impact_ms),
+        ("detect_ms", &row.detect_ms),
+        ("failover_ms", &row.failover_ms),
+        ("time_to_first_success_ms", &row.time_to_first_success_ms),
+        ("time_to_recover_ms", &row.time_to_recover_ms),
+        (
+            "time_to_first_success_after_heal_ms",
+            &row.time_to_first_success_after_heal_ms,
+        ),
+        ("time_to_recover_after_heal_ms", &row.time_to_recover_after_heal_ms),
+        ("drained_after_heal_ms", &row.drained_after_heal_ms),
+        ("sessions_back_after_heal_ms", &row.sessions_back_after_heal_ms),
+        ("replica_catch_up_ms", &row.replica_catch_up_ms),
+        ("time_to_full_recovery_ms", &row.time_to_full_recovery_ms),
+        ("all_clear_after_heal_ms", &row.all_clear_after_heal_ms),
+        ("worst_gap_ms", &row.worst_gap_ms),
+        ("downtime_ms", &row.downtime_ms),
+    ]
+}
+
+impl Row {
+    /// Copies the bounds of the times into `bounds_ms`, `intervals_ms` and `bound_ms`.
+    pub(crate) fn collect_bounds(&mut self) {
+        let bound = |(name, time): (&str, &Measurement)| Some((name.to_owned(), time.bound()?));
+        let interval = |(name, time): (&str, &Measurement)| Some((name.to_owned(), [time.low()?, time.high()?]));
+        self.bounds_ms = times(self).into_iter().filter_map(bound).collect();
+        self.intervals_ms = times(self).into_iter().filter_map(interval).collect();
+        self.bound_ms = self.bounds_ms.values().copied().fold(0.0, f64::max);
+    }
+
+    /// Lowers the lower limits of the times that count slow operations to those in `lenient`, which is the same row with a
+    /// higher latency limit.
+    pub fn lower_limits_to(&mut self, lenient: &Self) {
+        for (own, lenient) in [
+            (&mut self.time_to_first_success_ms, lenient.time_to_first_success_ms),
+            (&mut self.time_to_recover_ms, lenient.time_to_recover_ms),
+            (
+                &mut self.time_to_recover_after_heal_ms,
+                lenient.time_to_recover_after_heal_ms,
+            ),
+            (&mut self.time_to_full_recovery_ms, lenient.time_to_full_recovery_ms),
+            (&mut self.downtime_ms, lenient.downtime_ms),
+        ] {
+            if let Some(low) = lenient.low().filter(|low| Some(*low) < own.low()) {
+                *own = own.including(low);
+            }
+        }
+        self.collect_bounds();
+    }
+
+    /// Returns the metric that a budget names, such as `time_to_recover` or `drained`, or `None` if it is not a recovery metric.
+    #[must_use]
+    pub fn metric(&self, name: &str) -> Option<&Measurement> {
+        Some(match name {
+            "time_to_impact" => &self.time_to_impact_ms,
+            "detect" => &self.detect_ms,
+            "failover" => &self.failover_ms,
+            "time_to_first_success" => &self.time_to_first_success_ms,
+            "time_to_recover" => &self.time_to_recover_ms,
+            "time_to_first_success_after_heal" => &self.time_to_first_success_after_heal_ms,
+            "time_to_recover_after_heal" => &self.time_to_recover_after_heal_ms,
+            "drained" => &self.drained_after_heal_ms,
+            "sessions_back" => &self.sessions_back_after_heal_ms,
+            "replica_catch_up" => &self.replica_catch_up_ms,
+            "time_to_full_recovery" => &self.time_to_full_recovery_ms,
+            "all_clear" => &self.all_clear_after_heal_ms,
+            "worst_gap" => &self.worst_gap_ms,
+            "downtime" => &self.downtime_ms,
+            "relapses" => &self.relapses,
+            "second_dip" => &self.second_dip,
+            "lost_user_seconds" => &self.lost_user_seconds,
+            "goodput" => &self.goodput,
+            "amplification" => &self.amplification,
+            _ => return None,
+        })
+    }
+
+    /// Returns the metric that run.json calls `column`, with the larger of its errors on both sides.
+    #[must_use]
+    pub fn column(&self, column: &str) -> Option<Measurement> {
+        let time = times(self).into_iter().find(|(name, _)| *name == column);
+        let measurement = time.map(|(_, time)| time).or_else(|| self.metric(column))?;
+        let bound = self.bounds_ms.get(column).or(self.bounds.get(column));
+        Some(match measurement.value() {
+            Some(value) => Measurement::symmetric(value, bound.copied().unwrap_or(0.0)),
+            None => *measurement,
+        })
+    }
+
+    /// Returns whether this row covers the whole run and all clients. Summaries list such rows first.
+    #[must_use]
+    pub fn is_summary(&self) -> bool {
+        self.fault == RUN && self.group == ALL_CLIENTS
+    }
+}

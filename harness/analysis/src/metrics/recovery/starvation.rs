@@ -1,0 +1,743 @@
+//! Finds the keys, sessions, recipients and nodes that got no service while the rest did.
+//!
+//! A success ratio over all operations hides them, and so does a probe. Each therefore forms a *series* of its own.
+//! A series may be sparse, so a few bad operations in a row can be chance. They count as one interruption only if that
+//! is improbable, given how the other operations on their shard fared at the same times.
+
+use std::{cell::LazyCell, cmp::Reverse, collections::BTreeMap, ops::Range, ptr, time::Duration};
+
+use firedrill_core::base::{LookupMap, Nanos, millis, sort_nearly_sorted};
+
+use crate::metrics::{
+    Measurement,
+    recovery::{
+        baseline::Baseline,
+        episode::Episode,
+        gaps::{IDLE_SPACINGS, is_affected, is_watched},
+        outage::{BLIP_MAX, MISS_PROBABILITY, NEIGHBOURHOOD, Outage, UPTIME_MIN, following, until_served},
+        sample::{Sample, count},
+        thinning::Totals,
+    },
+};
+
+/// The operations of other series, on each side of an operation, that show how the shard fared at that time. If
+/// they are all good, those in the [`NEIGHBOURHOOD`] give a finer estimate.
+const NEIGHBOURS: usize = 12;
+
+/// The probability with which a starved series is assumed to have its next operation flagged too.
+const PERSISTENCE: f64 = 0.99;
+/// How much likelier than chance that must make an incident's operations.
+const PERSISTENT_ODDS: f64 = 1e6;
+/// If this share of a shard's operations is flagged, the interruption is the shard's.
+const GENERAL_MIN: f64 = 0.9;
+/// This many operations that wait at once are steady traffic.
+const STEADY_MIN: usize = 4;
+
+/// What the operations of a series have in common.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Key<'a> {
+    Log(&'a str),
+    Session(u64),
+    Node(&'a str),
+    /// A shard's operations other than the probe's.
+    Load(&'a str),
+    /// A log's operations through one node.
+    Path(&'a str, &'a str),
+    Shard(&'a str),
+}
+
+/// The number of kinds of [`Key`].
+const KINDS: usize = 6;
+/// The position of [`Key::Shard`] in [`keys`].
+const SHARD_KIND: usize = KINDS - 1;
+
+/// Returns the series of an operation, from the narrowest to the widest.
+pub(crate) fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; KINDS] {
+    [
+        sample.log.zip(sample.node).map(|(log, node)| Key::Path(log, node)),
+        sample.log.map(|log| Key::Log(log)),
+        Some(Key::Session(sample.session)),
+        sample.node.map(|node| Key::Node(node)),
+        (!sample.probe).then(|| Key::Load(sample.shard)),
+        Some(Key::Shard(sample.shard)),
+    ]
+}
+
+/// Stands for a series that an operation does not have.
+const NO_SERIES: u32 = u32::MAX;
+
+/// Numbers the series. Returns the key and kind of each, and the series of each sample as [`keys`] orders them.
+fn number_series<'a>(samples: &[Sample<'a>]) -> (Vec<(Key<'a>, usize)>, Vec<[u32; KINDS]>) {
+    let (mut series, mut numbers, mut known) = (Vec::new(), LookupMap::default(), LookupMap::default());
+    let mut number = |key: Option<Key<'a>>, kind| {
+        let Some(key) = key else { return NO_SERIES };
+        *numbers.entry(key).or_insert_with(|| {
+            series.push((key, kind));
+            u32::try_from(series.len() - 1).unwrap_or(NO_SERIES)
+        })
+    };
+    let of_sample = |sample: &Sample<'a>| {
+        // Addresses hash faster than texts, and few combinations of them occur.
+        let names = [Some(sample.shard), sample.log, sample.node].map(|it| it.map(ptr::from_ref));
+        *known.entry((names, sample.probe, sample.session)).or_insert_with(|| {
+            let keys = keys(sample);
+            std::array::from_fn(|kind| number(keys[kind], kind))
+        })
+    };
+    let of_samples = samples.iter().map(of_sample).collect();
+    (series, of_samples)
+}
+
+/// The operations that something went wrong with.
+struct Flags {
+    of: Vec<bool>,
+    /// The incident of each flagged operation. One lasts while a shard has such operations at least every second.
+    incidents: Vec<u32>,
+    /// For each incident and kind of series, whether the same series were flagged again and again.
+    is_persistent: Vec<[bool; KINDS]>,
+}
+
+/// What an unbroken run of flagged operations shows.
+#[derive(Clone, Copy, PartialEq)]
+enum Evidence {
+    Chance,
+    /// It is part of a denser series' run, which gives its edges better.
+    Contained,
+    /// Separate runs of denser series explain it. Between them, the series had no operation.
+    Ambiguous,
+    Interruption,
+}
+
+/// The first and last sample of each interruption found so far, by the number of its series.
+type Interruptions = [Vec<(usize, usize)>];
+
+impl Flags {
+    /// Flags the samples. If many series starve together, each looks like chance beside the others. A sequential
+    /// likelihood-ratio test (Page, "Continuous inspection schemes", Biometrika 41, 1954) tells that from random errors.
+    fn new(
+        samples: &[Sample<'_>],
+        (series, count_of_series): (&[[u32; KINDS]], usize),
+        shards: &Shards<'_>,
+        is_flagged: impl Fn(&Sample<'_>) -> bool,
+    ) -> Self {
+        let of: Vec<bool> = samples.iter().map(is_flagged).collect();
+        let (mut incidents, mut is_persistent) = (vec![0; samples.len()], Vec::new());
+        // For each series whose latest operation was flagged: that operation's incident and time.
+        let mut flagged: Vec<Option<(usize, Nanos)>> = vec![None; count_of_series];
+        for shard in shards.values() {
+            let share = |near: &[usize]| count(near.iter().filter(|it| of[**it]).count()) / count(near.len().max(1));
+            let (mut latest, mut evidence) = (None, [0.0; KINDS]);
+            for (position, &index) in shard.iter().enumerate() {
+                let sample = &samples[index];
+                if latest.is_none_or(|at| sample.intended.since(at) >= UPTIME_MIN) {
+                    if !of[index] {
+                        continue;
+                    }
+                    evidence = [0.0; KINDS];
+                    is_persistent.push([false; KINDS]);
+                }
+                let log_ratio = LazyCell::new(|| {
+                    let (earlier, later) = (
+                        &shard[position.saturating_sub(NEIGHBOURS)..position],
+                        &shard[position + 1..],
+                    );
+                    let chance = share(earlier).max(share(&later[..later.len().min(NEIGHBOURS)]));
+                    let chance = chance.clamp(0.5 / count(NEIGHBOURS), PERSISTENCE);
+                    f64::ln(match of[index] {
+                        true => PERSISTENCE / chance,
+                        false => (1.0 - PERSISTENCE) / (1.0 - chance),
+                    })
+                });
+                let incident = is_persistent.len() - 1;
+                for (kind, number) in series[index].into_iter().enumerate() {
+                    let Some(known) = flagged.get_mut(number as usize) else {
+                        continue;
+                    };
+                    let previous = std::mem::replace(known, of[index].then_some((incident, sample.intended)));
+                    if previous.is_some_and(|(during, at)| during == incident && at < sample.intended) {
+                        evidence[kind] = (evidence[kind] + *log_ratio).max(0.0);
+                        is_persistent[incident][kind] |= evidence[kind] > PERSISTENT_ODDS.ln();
+                    }
+                }
+                if of[index] {
+                    (latest, incidents[index]) = (Some(sample.intended), u32::try_from(incident).unwrap_or(0));
+                }
+            }
+        }
+        Self {
+            of,
+            incidents,
+            is_persistent,
+        }
+    }
+}
+
+/// The indexes of each shard's samples.
+type Shards<'a> = BTreeMap<&'a str, Vec<usize>>;
+
+/// An interval in which the operations of one series waited or failed, and none succeeded.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Starvation<'a> {
+    /// The first operation that it held up.
+    pub(crate) first: &'a Sample<'a>,
+    pub(crate) from: Nanos,
+    pub(crate) to: Nanos,
+    /// How much earlier it may have begun, and how much earlier or later it may have ended.
+    pub(crate) before: Duration,
+    sooner: Duration,
+    later: Duration,
+    /// Whether it shows that the service was interrupted, and not only that an operation was slow.
+    pub(crate) is_interruption: bool,
+    /// Whether a success ended it.
+    pub(crate) is_over: bool,
+}
+
+impl Starvation<'_> {
+    /// Returns whether the episode's fault can explain it. A fault on one shard's leader also stops that node's users from
+    /// writing to other shards. So the shard and the node decide only while another fault is active.
+    pub(crate) fn is_caused_by(&self, episode: &Episode) -> bool {
+        is_affected(episode, self.first)
+            || self
+                .first
+                .node
+                .is_some_and(|node| episode.targets.iter().any(|it| node == it))
+            || !episode.has_other_fault(self.from, self.to)
+    }
+
+    /// Returns the time from `origin` to its end.
+    pub(crate) fn end_since(&self, origin: Nanos) -> Measurement {
+        Measurement::interval(millis(self.to.since(origin)), millis(self.sooner), millis(self.later))
+    }
+}
+
+/// What the series of one class and client group show.
+#[derive(Default)]
+pub(crate) struct Series<'a> {
+    /// Sorted by start.
+    starvations: Vec<Starvation<'a>>,
+    /// The latest end among the starvations up to each one.
+    latest_end: Vec<Nanos>,
+    /// The intervals in which all operations of a series were bad.
+    pub(crate) outages: Vec<Outage>,
+}
+
+impl<'a> Series<'a> {
+    /// Examines `samples`, which must be sorted by `intended`.
+    pub(crate) fn of(samples: &'a [Sample<'a>], totals: &Totals<'a>, baseline: &Baseline) -> Self {
+        let mut found = Self::default();
+        if !samples.iter().any(|it| baseline.is_held(it)) {
+            return found;
+        }
+        let (all, series) = number_series(samples);
+        // The series with a held operation, in the order of those operations.
+        let (mut places, mut affected) = (vec![None; all.len()], Vec::<(u32, Vec<usize>)>::new());
+        for number in samples
+            .iter()
+            .zip(&series)
+            .filter(|it| baseline.is_held(it.0))
+            .flat_map(|it| *it.1)
+        {
+            if let Some(place @ None) = places.get_mut(number as usize) {
+                *place = Some(affected.len());
+                affected.push((number, Vec::new()));
+            }
+        }
+        let mut shards = Shards::new();
+        for (index, (sample, numbers)) in samples.iter().zip(&series).enumerate() {
+            shards.entry(sample.shard).or_default().push(index);
+            for place in numbers.iter().filter_map(|number| *places.get(*number as usize)?) {
+                affected[place].1.push(index);
+            }
+        }
+        let held = Flags::new(samples, (&series, all.len()), &shards, |s| baseline.is_held(s));
+        let bad = Flags::new(samples, (&series, all.len()), &shards, |s| baseline.is_bad(s));
+        let [mut bad_runs, mut held_runs] = [(); 2].map(|()| vec![Vec::new(); all.len()]);
+        let total = |key: &Key<'a>, indexes: &[usize]| {
+            let time = |position: usize| samples[indexes[position]].intended;
+            let kept = (indexes.len(), time(indexes.len() - 1).since(time(0)));
+            totals.series.get(key).copied().unwrap_or(kept)
+        };
+        affected.sort_by_cached_key(|(number, indexes)| {
+            let (key, kind) = &all[*number as usize];
+            Reverse((total(key, indexes).0, *kind))
+        });
+        for (number, indexes) in affected {
+            let (key, kind) = all[number as usize];
+            let (operations, span) = total(&key, &indexes);
+            let one = OneSeries {
+                samples,
+                shards: &shards,
+                series: &series,
+                number,
+                key,
+                kind,
+                idle: span.mul_f64(f64::from(IDLE_SPACINGS) / count(operations)),
+                indexes,
+                baseline,
+            };
+            found.outages.extend(one.outages(one.runs(&bad, &mut bad_runs)));
+            one.starvations(one.runs(&held, &mut held_runs), &held, &mut found.starvations);
+        }
+        found.starvations.sort_by_key(|it| it.from);
+        let latest_end = found.starvations.iter().scan(Nanos(0), |latest, it| {
+            *latest = it.to.max(*latest);
+            Some(*latest)
+        });
+        found.latest_end = latest_end.collect();
+        found
+    }
+
+    pub(crate) fn all(&self) -> &[Starvation<'a>] {
+        &self.starvations
+    }
+
+    /// Returns the starvations that the episode is responsible for.
+    pub(crate) fn during(&self, episode: &Episode) -> impl Iterator<Item = &Starvation<'a>> {
+        let over = self.latest_end.partition_point(|end| *end <= episode.watched_from);
+        let begun = self.starvations[over..].iter();
+        begun.take_while(|it| it.from < episode.horizon).filter(|it| {
+            // Operations in flight when a later fault starts were scheduled before it.
+            let onset = it.from.plus(it.before).plus(it.sooner.min(BLIP_MAX));
+            it.to > episode.watched_from
+                && (is_watched(episode, it.first) || it.is_caused_by(episode))
+                && !episode.caused_by_later(onset, it.to)
+        })
+    }
+
+    /// Returns the length of the episode's longest starvation. The parts that belong to other faults do not count.
+    pub(crate) fn longest(&self, episode: &Episode) -> Measurement {
+        let length = |it: &Starvation<'_>| {
+            let from = it.from.max(episode.watched_from);
+            let before = it.before.min(from.since(episode.watched_from));
+            let is_cut = it.to > episode.horizon && (!it.is_over || episode.superseded(episode.horizon));
+            let (to, later) = match is_cut {
+                true => (episode.horizon, Duration::ZERO),
+                false => (it.to, it.later),
+            };
+            let lag = it.first.lag;
+            Measurement::interval(millis(to.since(from)), millis(it.sooner + lag), millis(before + later))
+        };
+        self.during(episode)
+            .map(length)
+            .fold(Measurement::None, Measurement::longer)
+    }
+}
+
+struct OneSeries<'a, 'b> {
+    samples: &'a [Sample<'a>],
+    shards: &'b Shards<'a>,
+    /// The series of each sample, and the number of this one.
+    series: &'b [[u32; KINDS]],
+    number: u32,
+    key: Key<'a>,
+    /// The position of `key` in [`keys`].
+    kind: usize,
+    /// The indexes of its own samples.
+    indexes: Vec<usize>,
+    /// After a pause this long, nothing is known about the series. A node gets no load while it is out of service.
+    idle: Duration,
+    baseline: &'b Baseline,
+}
+
+impl<'a> OneSeries<'a, '_> {
+    fn at(&self, position: usize) -> &'a Sample<'a> {
+        &self.samples[self.indexes[position]]
+    }
+
+    /// Returns the positions of each unbroken run of flagged operations, and what it shows. Adds them to `known`, which
+    /// has those of the denser series.
+    fn runs(&self, flags: &Flags, known: &mut Interruptions) -> Vec<(Range<usize>, Evidence)> {
+        let continues = |a: &usize, b: &usize| {
+            flags.of[*a] && flags.of[*b] && self.samples[*b].intended.since(self.samples[*a].done) <= self.idle
+        };
+        let (mut end, mut runs, mut own) = (0, Vec::new(), Vec::new());
+        for run in self.indexes.chunk_by(continues) {
+            end += run.len();
+            if flags.of[run[0]] {
+                let evidence = self.evidence(run, flags, known);
+                if evidence == Evidence::Interruption || matches!(self.key, Key::Shard(_)) {
+                    own.push((run[0], run[run.len() - 1]));
+                }
+                runs.push((end - run.len()..end, evidence));
+            }
+        }
+        known[self.number as usize] = own;
+        runs
+    }
+
+    fn evidence(&self, run: &[usize], flags: &Flags, known: &Interruptions) -> Evidence {
+        let around = |index: usize| {
+            self.series[index]
+                .into_iter()
+                .enumerate()
+                .filter_map(move |(kind, number)| {
+                    let runs = known.get(number as usize)?;
+                    let (first, last) = *runs.get(runs.partition_point(|it| it.1 < index))?;
+                    (first <= index).then_some(((kind, number), first, last))
+                })
+        };
+        let contains_run = |((kind, number), _, last): ((usize, u32), usize, usize)| {
+            run.iter().all(|it| *it <= last && self.series[*it][kind] == number)
+        };
+        if around(run[0]).any(contains_run) {
+            return Evidence::Contained;
+        }
+        if !self.is_improbable(run, flags) {
+            return Evidence::Chance;
+        }
+        // An interruption this long would have met the series anyway.
+        let explains = |((kind, _), first, last): ((usize, u32), usize, usize)| {
+            let length = self.samples[last].intended.since(self.samples[first].intended);
+            kind != SHARD_KIND && length >= self.idle / IDLE_SPACINGS
+        };
+        match matches!(self.key, Key::Path(..)) && run.iter().all(|it| around(*it).any(explains)) {
+            true => Evidence::Ambiguous,
+            false => Evidence::Interruption,
+        }
+    }
+
+    fn is_improbable(&self, run: &[usize], flags: &Flags) -> bool {
+        let (first, last) = (&self.samples[run[0]], &self.samples[run[run.len() - 1]]);
+        // A short pause of one process delays consecutive operations, which is no rarer than delaying one.
+        let is_brief = first.intended == last.intended || last.done.since(first.intended) < BLIP_MAX;
+        if is_brief || matches!(self.key, Key::Shard(_)) {
+            return false;
+        }
+        let incident = flags.incidents[run[0]];
+        if flags.is_persistent[incident as usize][self.kind] && incident == flags.incidents[run[run.len() - 1]] {
+            return true;
+        }
+        let mut probability = 1.0;
+        // The deliveries of one message are one piece of evidence.
+        let mut operations = run.chunk_by(|a, b| self.samples[*a].intended == self.samples[*b].intended);
+        operations.any(|same| {
+            probability *= self.flagged_share_around(same[0], &flags.of, true);
+            probability < MISS_PROBABILITY
+        })
+    }
+
+    /// Estimates the probability that an operation of another series was flagged at the time of sample `index`.
+    fn flagged_share_around(&self, index: usize, flags: &[bool], with_probes: bool) -> f64 {
+        let shard = &self.shards[self.samples[index].shard.as_str()];
+        let (earlier, later) = shard.split_at(shard.partition_point(|it| *it < index));
+        let sides = |most| {
+            [
+                self.tally(earlier.iter().rev(), flags, with_probes, most),
+                self.tally(later.iter(), flags, with_probes, most),
+            ]
+        };
+        // The worse side counts, so that the edge of a general outage does not look specific.
+        let nearest = sides(NEIGHBOURS).map(|(flagged, all): (f64, f64)| flagged / all.max(1.0));
+        if nearest != [0.0; 2] {
+            return nearest[0].max(nearest[1]);
+        }
+        let [a, b] = sides(NEIGHBOURHOOD);
+        (a.0 + b.0 + 0.5) / (a.1 + b.1 + 0.5)
+    }
+
+    /// Returns how many of the nearest `most` operations of other series are flagged, and how many there are.
+    fn tally<'i>(
+        &self,
+        side: impl Iterator<Item = &'i usize>,
+        flags: &[bool],
+        with_probes: bool,
+        most: usize,
+    ) -> (f64, f64) {
+        let others = side
+            .take(NEIGHBOURHOOD)
+            .filter(|it| self.series[**it][self.kind] != self.number);
+        let others = others.filter(|it| with_probes || !self.samples[**it].probe).take(most);
+        let (flagged, all) = others.fold((0, 0), |(flagged, all), it| {
+            (flagged + usize::from(flags[*it]), all + 1)
+        });
+        (count(flagged), count(all))
+    }
+
+    fn outages(&self, runs: Vec<(Range<usize>, Evidence)>) -> impl Iterator<Item = Outage> {
+        let improbable = runs.into_iter().filter(|(run, evidence)| {
+            *evidence == Evidence::Interruption && run.clone().any(|position| self.baseline.is_held(self.at(position)))
+        });
+        improbable.map(|(run, _)| {
+            let (first, last) = (self.at(run.start), self.at(run.end - 1));
+            let most = self.idle.min(last.done.since(first.intended));
+            let before = run.start.checked_sub(1).map(|position| self.at(position));
+            let after = (run.end < self.indexes.len()).then(|| self.at(run.end));
+            let bound = |unseen: Option<Duration>, lag| Nanos::from_duration(unseen.unwrap_or(most).min(most) + lag).0;
+            Outage {
+                from: first.intended,
+                to: following(self.samples, last),
+                from_bound: bound(before.map(|it| first.intended.since(it.intended)), first.lag),
+                to_bound: bound(
+                    after.map(|it| until_served(last, it, self.baseline)),
+                    after.map_or(last.lag, |it| it.lag.max(last.lag)),
+                ),
+            }
+        })
+    }
+
+    fn starvations(&self, runs: Vec<(Range<usize>, Evidence)>, held: &Flags, found: &mut Vec<Starvation<'a>>) {
+        let all = (0..self.indexes.len()).map(|position| self.at(position));
+        let mut successes: Vec<&Sample<'_>> = all.filter(|s| s.ok).collect();
+        sort_nearly_sorted(&mut successes, |s| s.done);
+        let gap_of = |at: Nanos| successes.partition_point(|s| s.done <= at);
+        let ends = |gap: usize| (gap.checked_sub(1).map(|it| successes[it]), successes.get(gap).copied());
+        for (run, evidence) in runs {
+            let run: Vec<&Sample<'_>> = run.map(|position| self.at(position)).collect();
+            // The wait of a single operation needs no further evidence.
+            let mut last_gap = None;
+            // One that is never answered says no more than the denser series does.
+            let is_informative = |s: &&&Sample<'_>| s.ok || evidence != Evidence::Contained;
+            let waited = run
+                .iter()
+                .filter(is_informative)
+                .filter_map(|s| Some((*s, s.waiting_since.get()?)));
+            // Paths are so many that each slow operation would have one to itself.
+            for (sample, accepted) in waited.filter(|_| !matches!(self.key, Key::Path(..))) {
+                // The back-off before a retry that succeeds at once is the client's own delay.
+                let is_prompt = sample.done.since(sample.sent) <= self.baseline.normal_latency();
+                let until = sample.last_error.get().filter(|_| is_prompt).unwrap_or(sample.done);
+                let last = sample.ok.then(|| gap_of(Nanos(until.0.saturating_sub(1))));
+                for gap in [gap_of(accepted)].into_iter().chain(last) {
+                    let (previous, next) = ends(gap);
+                    let from = previous.map_or(accepted, |it| it.done.max(accepted));
+                    let to = next.map_or(until, |it| it.done.min(until));
+                    if to.since(from) > self.baseline.normal_latency()
+                        && last_gap
+                            .replace((gap, from))
+                            .is_none_or(|it| it.0 != gap || it.1 > from)
+                    {
+                        let mut waited = self.starvation(sample, (from, to), next);
+                        // An operation that was lost or timed out did not wait for the next success.
+                        if (!sample.ok || sample.last_error.get().is_some()) && to < until {
+                            waited.sooner = to.since(from);
+                        } else if !sample.ok && next.is_some() {
+                            waited.sooner += sample.done.since(sample.sent);
+                        }
+                        found.push(waited);
+                    }
+                }
+            }
+            let is_shard_down = evidence == Evidence::Chance && self.is_shard_down(&run);
+            if matches!(evidence, Evidence::Chance | Evidence::Contained) && !is_shard_down {
+                continue;
+            }
+            for waiting in run.chunk_by(|a, b| gap_of(a.intended) == gap_of(b.intended)) {
+                let (first, last) = (waiting[0], waiting[waiting.len() - 1]);
+                let (previous, next) = ends(gap_of(first.intended));
+                let given_up = waiting.iter().map(|s| s.done).max().unwrap_or(last.done);
+                let to = next.map_or(given_up, |it| it.done.min(given_up));
+                // The wait of a few slow operations is known exactly. Only steady traffic or failures show an interruption
+                // that may reach beyond them.
+                let operations = waiting.chunk_by(|a, b| a.intended == b.intended).count();
+                let most = |edge: &Sample<'_>| {
+                    let index = self.samples.partition_point(|s| s.intended < edge.intended);
+                    let own = self.indexes[self.indexes.partition_point(|it| *it < index)];
+                    let with_probes = edge.probe || matches!(self.key, Key::Load(_));
+                    let is_own = is_shard_down || self.flagged_share_around(own, &held.of, with_probes) < GENERAL_MIN;
+                    let reaches = is_own && (operations >= STEADY_MIN || !first.ok);
+                    self.idle.min(to.since(first.intended)) * u32::from(reaches)
+                };
+                let (early, late) = (most(first), most(last));
+                let direct = self.starvation(first, (first.intended, to), next);
+                // An operation that timed out may have waited long after the service had returned.
+                let is_end_seen = last.ok || waiting.iter().any(|s| s.ok && s.last_error.get().is_none());
+                found.push(Starvation {
+                    // The harness may have recorded the previous success late.
+                    before: previous.map_or(early, |it| first.intended.since(it.done.minus(it.lag)).min(early)),
+                    sooner: match evidence {
+                        Evidence::Ambiguous => to.since(first.intended),
+                        _ => direct.sooner + to.since(last.intended) * u32::from(!is_end_seen),
+                    },
+                    later: direct.later + next.map_or(late, |it| it.done.since(to).min(late)),
+                    is_interruption: true,
+                    ..direct
+                });
+            }
+        }
+    }
+
+    /// Returns whether `run` is a steady series of failures of a whole shard, which the successes of other shards would hide.
+    fn is_shard_down(&self, run: &[&Sample<'_>]) -> bool {
+        if !matches!(self.key, Key::Shard(_)) || self.shards.len() < 2 {
+            return false;
+        }
+        let failures = Vec::from_iter(run.iter().filter(|s| !s.ok).map(|s| s.intended));
+        failures.chunk_by(|a, b| a == b).count() >= STEADY_MIN
+            && failures[failures.len() - 1].since(failures[0]) >= BLIP_MAX
+    }
+
+    fn starvation(
+        &self,
+        first: &'a Sample<'a>,
+        (from, to): (Nanos, Nanos),
+        next: Option<&Sample<'_>>,
+    ) -> Starvation<'a> {
+        let lag = next.map_or(Duration::ZERO, |it| it.lag);
+        Starvation {
+            first,
+            from,
+            to,
+            before: Duration::ZERO,
+            sooner: self.baseline.normal_latency() + lag,
+            later: lag,
+            is_interruption: matches!(self.key, Key::Shard(_)),
+            is_over: next.is_some(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::Rng as _;
+
+    use super::*;
+    use crate::metrics::recovery::tests::{at, episode, name, sample};
+
+    const BASELINE: Baseline = Baseline {
+        success_min: 0.95,
+        p99_max: Duration::from_millis(250),
+        success: 1.0,
+        p99: Duration::from_millis(2),
+        operations: 100,
+        carried_over: 0,
+    };
+
+    /// Returns 20 s of operations, one every 10 ms, from `sessions` sessions in turn. `change` gets each one's time.
+    fn traffic(sessions: u64, change: impl Fn(u64, &mut Sample<'_>)) -> Vec<Sample<'static>> {
+        let operation = |number: u64| {
+            let mut sample = sample(number * 10, 2, true);
+            sample.session = number % sessions;
+            change(number * 10, &mut sample);
+            sample
+        };
+        (0..2000).map(operation).collect()
+    }
+
+    /// Returns the lower and upper limit of the longest starvation, and the number of outages.
+    fn found(samples: &[Sample<'_>]) -> (f64, f64, usize) {
+        let series = Series::of(samples, &Totals::default(), &BASELINE);
+        let longest = series.longest(&episode(1000, None, 20_000));
+        let (low, high) = longest.low().zip(longest.high()).unwrap_or_default();
+        (low, high, series.outages.len())
+    }
+
+    #[test]
+    fn one_waiting_message_starves_its_recipient() {
+        let samples = traffic(1000, |ms, sample| {
+            if ms == 5000 {
+                sample.done = at(11_000);
+            }
+        });
+        let (low, high, _) = found(&samples);
+        assert!(
+            (5950.0..=6000.0).contains(&low) && (6000.0..6050.0).contains(&high),
+            "{low} {high}"
+        );
+    }
+
+    #[test]
+    fn waiting_operations_show_the_end_although_the_last_one_failed() {
+        let samples = traffic(50, |ms, sample| match (sample.session, ms) {
+            (0, 3000..5000) => sample.done = at(9000),
+            (0, 5000) => sample.ok = false,
+            (0, 5001..9000) => sample.session = 1,
+            _ => {}
+        });
+        let series = Series::of(&samples, &Totals::default(), &BASELINE);
+        let ends = series.all().iter().filter(|it| it.is_interruption && it.to == at(9000));
+        let earliest = ends.filter_map(|it| it.end_since(at(0)).low()).reduce(f64::min);
+        assert!(earliest > Some(8900.0), "{earliest:?}");
+    }
+
+    #[test]
+    fn wait_that_runs_into_an_outage_is_not_counted_twice() {
+        let samples = traffic(1000, |ms, sample| {
+            if ms == 5000 {
+                sample.done = at(11_000);
+            }
+        });
+        let outage = Outage {
+            from: at(5100),
+            to: Some(at(11_000)),
+            from_bound: 0,
+            to_bound: 0,
+        };
+        let series = Series::of(&samples, &Totals::default(), &BASELINE);
+        let tolerated =
+            crate::metrics::recovery::row_builder::tolerated(&samples, &BASELINE, &series, &[outage], &[at(1000)]);
+        assert_eq!(tolerated, [(at(5000), Duration::from_millis(100))]);
+    }
+
+    #[test]
+    fn retries_count_as_waiting_up_to_the_last_error() {
+        let samples = traffic(1000, |ms, sample| {
+            if ms == 5000 {
+                (sample.last_error, sample.sent, sample.done) = (Some(at(9000)).into(), at(10_998), at(11_000));
+            }
+        });
+        let (low, high, _) = found(&samples);
+        assert!(
+            (3950.0..=4000.0).contains(&low) && (4000.0..4050.0).contains(&high),
+            "{low} {high}"
+        );
+    }
+
+    #[test]
+    fn failures_of_one_session_among_many_are_an_outage() {
+        let samples = traffic(200, |ms, sample| {
+            sample.ok = sample.session != 7 || !(3000..9000).contains(&ms)
+        });
+        let (low, high, outages) = found(&samples);
+        assert!(
+            (3900.0..=6000.0).contains(&low) && (6000.0..8100.0).contains(&high),
+            "{low} {high}"
+        );
+        assert_eq!(outages, 1);
+    }
+
+    #[test]
+    fn half_of_the_sessions_do_not_excuse_each_other() {
+        let samples = traffic(100, |ms, sample| {
+            sample.ok = sample.session % 2 == 0 || !(3000..9000).contains(&ms)
+        });
+        let (low, high, _) = found(&samples);
+        assert!(
+            (4900.0..=6000.0).contains(&low) && (6000.0..7100.0).contains(&high),
+            "{low} {high}"
+        );
+    }
+
+    #[test]
+    fn random_errors_are_not_persistent() {
+        let rng = std::cell::RefCell::new(firedrill_core::base::RngStreams::new(1).stream("errors"));
+        let samples = traffic(100, |_, sample| {
+            sample.ok = !rng.borrow_mut().next_u32().is_multiple_of(12)
+        });
+        let shards = Shards::from([("", (0..samples.len()).collect())]);
+        let (all, series) = number_series(&samples);
+        let flags = Flags::new(&samples, (&series, all.len()), &shards, |s| !s.ok);
+        assert!(!flags.is_persistent.as_flattened().contains(&true));
+    }
+
+    #[test]
+    fn one_key_can_starve_at_one_node() {
+        let (logs, nodes) = (["a", "b"].map(name), ["n1", "n2", "n3"].map(name));
+        let mut samples = traffic(1, |ms, sample| {
+            if ms % 60 == 0 && (3000..9000).contains(&ms) {
+                sample.done = at(9000);
+            }
+        });
+        for (number, sample) in samples.iter_mut().enumerate() {
+            (sample.log, sample.node) = (Some(logs[number % 2]), Some(nodes[number % 3]));
+        }
+        assert!(found(&samples).0 > 5900.0);
+    }
+
+    #[test]
+    fn sparse_session_is_not_starved_between_two_general_outages() {
+        // Half of the sessions meet every one of these.
+        let samples = traffic(200, |ms, sample| sample.ok = ms < 2000 || ms % 2000 < 1000);
+        let (_, high, _) = found(&samples);
+        assert!(high < 1100.0, "{high}");
+    }
+}

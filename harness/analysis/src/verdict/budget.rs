@@ -1,0 +1,531 @@
+//! Evaluates the scenario's budgets against the measured metrics.
+
+#[cfg(test)]
+mod selector_tests;
+
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
+
+use firedrill_core::{
+    base::{
+        Nanos,
+        expr::{EVERY_FAULT, Expr, Op, Scope, Unit},
+        millis,
+    },
+    history::{Class, FaultWindow, OVERLOADED_ERROR, Phase, SessionChange},
+};
+use serde::Serialize;
+
+use crate::{
+    checks::DataLoss,
+    metrics::{
+        Measurement, Quantiles,
+        admin::OperationMetrics,
+        recovery::{ALL_CLIENTS, RUN, Sample, Sampler, SystemRecovery},
+    },
+    window::{History, SystemView},
+};
+
+/// The verdict for one budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum BudgetVerdict {
+    /// The budget was met.
+    Pass,
+    /// The measurements are insufficient to decide.
+    Unknown,
+    /// The budget was exceeded.
+    Fail,
+}
+
+/// A budget with its measurement and verdict.
+#[derive(Clone, Debug, PartialEq, Serialize, schemars::JsonSchema)]
+pub struct BudgetResult {
+    /// The budget as written in the scenario.
+    pub expr: String,
+    /// The measurement, in the metric's unit: a ratio, milliseconds or a count. Null if the metric does not apply.
+    pub actual: Measurement,
+    /// The verdict.
+    pub verdict: BudgetVerdict,
+    /// Reason for the verdict. Empty if it follows from a plain comparison.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub why: String,
+    /// The systems on which the budget was exceeded. A budget without a `system` selector applies to each system.
+    #[serde(skip)]
+    pub exceeded_on: BTreeSet<String>,
+    #[serde(skip)]
+    unit: Unit,
+}
+
+impl BudgetResult {
+    /// Formats the measurement for display.
+    #[must_use]
+    pub fn format_actual(&self) -> String {
+        match (self.unit, self.actual.value()) {
+            (Unit::Ratio, Some(ratio)) => format!("{:.3} %", ratio * 100.0),
+            (Unit::Count, Some(count)) if self.actual.high() > Some(count) => {
+                format!("{count} to {}", self.actual.high().unwrap_or(count))
+            }
+            (Unit::Count, Some(count)) => format!("{count}"),
+            _ => self.actual.with_bound(),
+        }
+    }
+}
+
+/// Evaluates every budget in the plan.
+pub(crate) fn evaluate_budgets(
+    history: &History,
+    recovery: &BTreeMap<String, SystemRecovery>,
+    admin_operations: &[OperationMetrics],
+) -> Vec<BudgetResult> {
+    let expect = &history.plan().expect;
+    let budgets = expect.recovery.iter().chain(&expect.slo).chain(&expect.operations);
+    let samplers = OnceCell::new();
+    budgets
+        .map(|expr| evaluate_budget(history, recovery, admin_operations, &samplers, expr))
+        .collect()
+}
+
+fn evaluate_budget<'a>(
+    history: &'a History,
+    recovery: &BTreeMap<String, SystemRecovery>,
+    admin_operations: &[OperationMetrics],
+    samplers: &OnceCell<BTreeMap<&'a str, Sampler<'a>>>,
+    expr: &Expr,
+) -> BudgetResult {
+    let systems = recovery
+        .iter()
+        .filter(|(name, _)| expr.system().is_none_or(|wanted| wanted == *name));
+    // The row of a flap spans all of its bursts, which have their own rows.
+    let has_bursts = |id: &str| history.faults.iter().any(|fault| fault.id == id && fault.bursts > 0);
+    let measurements: Vec<(&str, Measurement)> = match expr.metric.scope {
+        Scope::Recovery => systems
+            .flat_map(|(_, found)| &found.rows)
+            .filter(|row| row.class == expr.class && row.group == expr.group())
+            .filter(|row| match expr.fault() {
+                EVERY_FAULT => row.fault != RUN && !has_bursts(&row.fault),
+                fault => row.fault == fault,
+            })
+            .filter_map(|row| Some((row, *row.metric(expr.metric.name)?)))
+            // A harmless fault needs no election or heal, as long as another row has a measurement.
+            .filter(|(row, measurement)| {
+                *measurement != Measurement::None || row.time_to_impact_ms != Measurement::None
+            })
+            .map(|(row, measurement)| {
+                // The downtime of an outage that outlasted the run is only a lower bound.
+                let is_open = expr.metric.name == "downtime" && row.time_to_recover_ms == Measurement::Never;
+                let is_unresolved = measurement
+                    .low()
+                    .is_some_and(|low| is_open && is_at_most(expr) == expr.holds(low));
+                (
+                    row.system.as_str(),
+                    if is_unresolved {
+                        Measurement::Unresolved
+                    } else {
+                        measurement
+                    },
+                )
+            })
+            .collect(),
+        Scope::Service => {
+            let sampler = |it: &'a SystemView| (it.name.as_str(), Sampler::new(history, it));
+            let samplers = samplers.get_or_init(|| history.systems.values().map(sampler).collect());
+            let systems = systems.filter_map(|(name, _)| history.systems.get(name).zip(samplers.get(name.as_str())));
+            systems
+                .flat_map(|(system, sampler)| {
+                    std::iter::repeat(system.name.as_str()).zip(service_metrics(history, system, sampler, expr))
+                })
+                .collect()
+        }
+        Scope::Operation => {
+            let is_selected = |it: &&OperationMetrics| {
+                expr.system().is_none_or(|wanted| wanted == it.system)
+                    && (matches!(expr.fault(), RUN | EVERY_FAULT) || expr.fault() == it.id)
+            };
+            admin_operations
+                .iter()
+                .filter(is_selected)
+                .map(|it| (it.system.as_str(), operation_metric(it, expr)))
+                .collect()
+        }
+    };
+    let exceeded = measurements
+        .iter()
+        .filter(|(_, measurement)| evaluate(history, expr, *measurement).0 == BudgetVerdict::Fail);
+    let exceeded_on = exceeded.map(|(system, _)| (*system).to_owned()).collect();
+    // The verdict ranks first: a smaller value with a wider bound may be the one that does not pass.
+    let (actual, (verdict, why)) = measurements
+        .into_iter()
+        .map(|(_, measurement)| (measurement, evaluate(history, expr, measurement)))
+        .max_by(|(a, (first, _)), (b, (second, _))| first.cmp(second).then(rank(expr, a).total_cmp(&rank(expr, b))))
+        .unwrap_or_else(|| (Measurement::None, evaluate(history, expr, Measurement::None)));
+    BudgetResult {
+        expr: expr.text.clone(),
+        actual,
+        verdict,
+        why,
+        exceeded_on,
+        unit: expr.metric.unit,
+    }
+}
+
+/// Returns the verdict for one measurement, and the reason unless it is a plain comparison.
+fn evaluate(history: &History, expr: &Expr, measurement: Measurement) -> (BudgetVerdict, String) {
+    let result = match measurement {
+        Measurement::Value { .. } => compare_with_limit(expr, measurement),
+        Measurement::Never if outlasts_run(history, expr) => (
+            BudgetVerdict::Unknown,
+            "the run ended before the budget was used up; raise `settle.timeout`".to_owned(),
+        ),
+        Measurement::Never if is_at_most(expr) => (BudgetVerdict::Fail, "not within the run".to_owned()),
+        Measurement::Never => (BudgetVerdict::Pass, "not within the run".to_owned()),
+        Measurement::Unresolved => (BudgetVerdict::Unknown, "too few observations to measure it".to_owned()),
+        Measurement::None => (BudgetVerdict::Unknown, why_missing(history, expr).to_owned()),
+    };
+    let several = history.faults.iter().filter(|fault| fault.parent.is_none()).count() > 1;
+    if several
+        && expr.metric.name == "time_to_recover"
+        && expr.fault() == RUN
+        && measurement.value().is_some()
+        && result.0 == BudgetVerdict::Fail
+    {
+        return (
+            result.0,
+            "counted from the first fault; select `[fault:every]` to limit each fault".to_owned(),
+        );
+    }
+    let no_fault = history.faults.iter().all(|fault| fault.effective.is_none());
+    if expr.metric.scope == Scope::Recovery && no_fault && result.0 != BudgetVerdict::Fail {
+        return (
+            BudgetVerdict::Unknown,
+            "no fault took effect, so no recovery was measured".to_owned(),
+        );
+    }
+    result
+}
+
+/// Returns whether the load ended too early to show that a recovery budget was exceeded.
+fn outlasts_run(history: &History, expr: &Expr) -> bool {
+    let selected = |fault: &&FaultWindow| {
+        let system = expr.system().and_then(|name| history.systems.get(name));
+        system.is_none_or(|it| it.name == fault.system || it.affected_by.contains(&fault.system))
+            && (matches!(expr.fault(), RUN | EVERY_FAULT) || expr.fault() == fault.id)
+    };
+    let faults = history.faults.iter().filter(selected);
+    let effect = faults.clone().filter_map(|fault| fault.effective).min();
+    let heals = faults
+        .filter_map(|fault| fault.healed)
+        .filter(|at| *at < history.load_end());
+    let origin = match (counts_from_heal(expr), expr.fault()) {
+        (false, _) => effect,
+        (true, EVERY_FAULT) => heals.min().or(effect),
+        (true, _) => heals.max().or(effect),
+    };
+    // A return to the baseline is confirmed only after `settle.stable_for`, so one in the last window goes unseen.
+    let unconfirmed = match expr.metric.name {
+        "time_to_recover" | "time_to_recover_after_heal" | "time_to_full_recovery" => history.stable_for(),
+        _ => Duration::ZERO,
+    };
+    let observed_until = history.load_end().minus(unconfirmed);
+    expr.metric.scope == Scope::Recovery
+        && expr.metric.unit == Unit::Millis
+        && origin.is_some_and(|at| millis(observed_until.since(at)) < expr.value)
+}
+
+/// Returns whether the budget's metric is a time since the heal.
+fn counts_from_heal(expr: &Expr) -> bool {
+    matches!(
+        expr.metric.name,
+        "time_to_first_success_after_heal"
+            | "time_to_recover_after_heal"
+            | "drained"
+            | "time_to_full_recovery"
+            | "sessions_back"
+            | "replica_catch_up"
+            | "all_clear"
+    )
+}
+
+/// Explains why the budget's metric has no measurement.
+fn why_missing(history: &History, expr: &Expr) -> &'static str {
+    let healed = |fault: &FaultWindow| fault.healed.is_some_and(|at| at < history.load_end());
+    match expr.metric.name {
+        "detect" | "failover" => {
+            "no election was observed; aim the fault at a leader, or budget `time_to_first_success`"
+        }
+        "time_to_impact" => "the fault had no impact on these clients",
+        _ if counts_from_heal(expr) && !history.faults.iter().any(healed) => {
+            "no fault was healed under load; set `heal_after`"
+        }
+        "drained" | "time_to_full_recovery" => "no deliveries were observed",
+        "disconnects" => "the load has no sessions; use a `send` load",
+        "sessions_back" => "no session was open before the fault",
+        "replica_catch_up" => "no node reported its replicas",
+        "all_clear" => "no status page reported an incident",
+        "catch_up" => "no replica had to catch up",
+        _ if expr.metric.scope == Scope::Operation => "no such operation ran",
+        _ if expr.metric.scope == Scope::Service && expr.fault() == RUN => "no matching operation was scheduled",
+        _ => "no matching traffic met the fault; check the class and the selector",
+    }
+}
+
+/// Compares a value with the limit. The verdict is unknown if the limit lies within its error interval.
+fn compare_with_limit(expr: &Expr, measurement: Measurement) -> (BudgetVerdict, String) {
+    match [measurement.low(), measurement.high()].map(|end| end.is_some_and(|end| expr.holds(end))) {
+        [true, true] => (BudgetVerdict::Pass, String::new()),
+        [false, false] => (BudgetVerdict::Fail, String::new()),
+        _ => (
+            BudgetVerdict::Unknown,
+            format!(
+                "{} is too close to the limit to decide",
+                with_unit(expr.metric.unit, measurement)
+            ),
+        ),
+    }
+}
+
+fn with_unit(unit: Unit, measurement: Measurement) -> String {
+    let (value, bound) = measurement.value().zip(measurement.bound()).unwrap_or_default();
+    match unit {
+        Unit::Millis => measurement.with_bound(),
+        Unit::Ratio => format!("{:.3} ± {:.3} %", value * 100.0, bound * 100.0),
+        Unit::Count => format!(
+            "{} to {}",
+            measurement.low().unwrap_or(value),
+            measurement.high().unwrap_or(value)
+        ),
+    }
+}
+
+/// Returns a sort key that is larger for measurements that are worse for this budget.
+fn rank(expr: &Expr, measurement: &Measurement) -> f64 {
+    let higher_is_worse = is_at_most(expr);
+    match measurement {
+        Measurement::None => f64::NEG_INFINITY,
+        Measurement::Value { value, .. } if higher_is_worse => *value,
+        Measurement::Value { value, .. } => -value,
+        Measurement::Unresolved => f64::MAX,
+        Measurement::Never if higher_is_worse => f64::INFINITY,
+        Measurement::Never => f64::NEG_INFINITY,
+    }
+}
+
+const fn is_at_most(expr: &Expr) -> bool {
+    matches!(expr.op, Op::Less | Op::LessOrEqual)
+}
+
+/// Returns the budget's metric for one admin operation. A metric without traffic is unresolved rather than zero.
+fn operation_metric(it: &OperationMetrics, expr: &Expr) -> Measurement {
+    let measured =
+        |value: Option<f64>, bound| value.map_or(Measurement::Unresolved, |value| Measurement::millis(value, bound));
+    match expr.metric.name {
+        // A gap that was still open at the end is only a lower bound.
+        "cut_over_gap" if it.cut_over_gap_open && it.cut_over_gap_ms.is_some_and(|gap| expr.holds(gap)) => {
+            Measurement::Unresolved
+        }
+        "cut_over_gap" => measured(it.cut_over_gap_ms, it.cut_over_gap_bound_ms),
+        "cut_over_p99" if it.cut_over_p99_ms == Measurement::None => Measurement::Unresolved,
+        "cut_over_p99" => it.cut_over_p99_ms,
+        "copy_extra_p99" => measured(it.copy_extra_p99_ms, 0.0),
+        "catch_up" if it.catch_up_ms.is_none() => Measurement::None,
+        "catch_up" => measured(it.catch_up_ms, it.catch_up_bound_ms),
+        "reduced_redundancy" => measured(it.reduced_redundancy_ms, it.reduced_redundancy_bound_ms),
+        "lasted" if it.ended_ms.is_none() => Measurement::Never,
+        "lasted" => measured(Some(it.lasted_ms), it.lasted_bound_ms),
+        #[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
+        "failed" => Measurement::count(it.failed as f64),
+        _ => Measurement::Unresolved,
+    }
+}
+
+/// Returns the intervals of scheduled times that a service level covers: the whole run, or each selected fault from its
+/// effect to its heal. A fault on any system counts.
+fn selected_windows(history: &History, expr: &Expr) -> Vec<Range<Nanos>> {
+    let end = history.load_end();
+    let selected = history.faults.iter().filter(|fault| match expr.fault() {
+        EVERY_FAULT => fault.bursts == 0,
+        id => fault.id == id,
+    });
+    let whole_run = (expr.fault() == RUN).then_some(Nanos(0)..end);
+    let windows = selected.filter_map(|fault| Some(fault.effective?..fault.ended().unwrap_or(end)));
+    windows.chain(whole_run).collect()
+}
+
+/// Returns a service-level metric in each selected interval; nothing if the system lacks the class or the clients.
+fn service_metrics(history: &History, system: &SystemView, sampler: &Sampler<'_>, expr: &Expr) -> Vec<Measurement> {
+    let group = expr.group();
+    let has_samples = |class: &Class| {
+        sampler
+            .samples(*class, &group, Nanos(0)..history.load_end())
+            .next()
+            .is_some()
+    };
+    let Some(class) = Class::named(&expr.class).filter(has_samples) else {
+        return Vec::new();
+    };
+    let measure = |window: Range<Nanos>| match expr.metric.name {
+        "lost" => lost(history, system, class),
+        "disconnects" => disconnects(history, system, &group, &window),
+        "refused_p99" => refused_p99(history, system, class, &group, &window),
+        _ => service_metric(sampler.samples(class, &group, window), expr),
+    };
+    selected_windows(history, expr).into_iter().map(measure).collect()
+}
+
+/// Returns the number lost. The upper limit includes those that could not be verified.
+#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+fn lost(history: &History, system: &SystemView, class: Class) -> Measurement {
+    let loss = match class == Class::Deliver {
+        true => DataLoss::of_deliveries(history, system),
+        false => DataLoss::of(history, system),
+    };
+    match loss.acknowledged {
+        0 => Measurement::Unresolved,
+        _ => Measurement::Value {
+            value: loss.lost as f64,
+            below: 0.0,
+            above: loss.unverified as f64,
+        },
+    }
+}
+
+/// Returns how often a session of `group` lost its connection during `window`, other than by a client fault.
+///
+/// A paused session notices the loss only when it resumes. The upper limit includes it if only part of the pause is in `window`.
+fn disconnects(history: &History, system: &SystemView, group: &str, window: &Range<Nanos>) -> Measurement {
+    /// A resumed session first reads what had arrived before the loss.
+    const NOTICE_AFTER_PAUSE: Duration = Duration::from_secs(1);
+    /// A session may record its resumption this long after the heal.
+    const RESUME_DELAY: Duration = Duration::from_millis(250);
+    if system.sessions.is_empty() {
+        return Measurement::None;
+    }
+    let steady = history.phases.start(Phase::Steady).unwrap_or_default();
+    // Sessions may notice a fault before it is confirmed.
+    let faults = history.faults.iter().filter(|it| it.effective == Some(window.start));
+    let from = faults
+        .filter_map(|it| it.requested)
+        .fold(window.start, Nanos::min)
+        .max(steady);
+    let is_member =
+        |session| group == ALL_CLIENTS || system.session_groups.get(session).is_some_and(|it| it.contains(group));
+    let mut pauses = BTreeMap::<u64, Vec<Range<Nanos>>>::new();
+    for (update, held) in system
+        .held_sessions()
+        .into_iter()
+        .filter(|it| it.0.change == SessionChange::Paused)
+    {
+        pauses.entry(update.session).or_default().push(held);
+    }
+    let (mut count, mut possible) = (0_u32, 0_u32);
+    let own = system.sessions.iter().filter(|it| is_member(&it.session));
+    for lost in own.filter(|it| matches!(it.change, SessionChange::Lost { .. }) && !it.change.is_requested()) {
+        let is_explained = |since: Nanos| {
+            history
+                .faults
+                .iter()
+                .filter_map(|it| it.requested)
+                .any(|at| (since..lost.at).contains(&at))
+        };
+        let mut earlier = pauses.get(&lost.session).into_iter().flatten().rev();
+        let pause = earlier.find(|it| it.end <= lost.at);
+        let pause = pause.filter(|it| lost.at.since(it.end) < NOTICE_AFTER_PAUSE && !is_explained(it.end));
+        let is_during = |it: &Range<Nanos>| it.start >= from && it.end < window.end.plus(RESUME_DELAY);
+        if (from..window.end).contains(&lost.at) || pause.is_some_and(is_during) {
+            count += 1;
+        } else if pause.is_some_and(|it| it.start < window.end && it.end > from) {
+            possible += 1;
+        }
+    }
+    Measurement::Value {
+        value: count.into(),
+        below: 0.0,
+        above: possible.into(),
+    }
+}
+
+fn service_metric<'a>(samples: impl Iterator<Item = Sample<'a>>, expr: &Expr) -> Measurement {
+    let mut samples = samples.peekable();
+    if samples.peek().is_none() {
+        return Measurement::Unresolved;
+    }
+    match expr.metric.name {
+        "success" => {
+            let (ok, all) = samples.fold((0, 0), |(ok, all), it| (ok + usize::from(it.ok), all + 1));
+            ratio(ok, all)
+        }
+        "users_within_slo" => users_within_slo(samples),
+        "p50" => percentile(samples, 500),
+        "p90" => percentile(samples, 900),
+        "p99" => percentile(samples, 990),
+        "p999" => percentile(samples, 999),
+        _ => Measurement::Unresolved,
+    }
+}
+
+/// Returns the p99 latency of attempts rejected for overload while the load ran. Unresolved if there were none.
+fn refused_p99(
+    history: &History,
+    system: &SystemView,
+    class: Class,
+    group: &str,
+    window: &Range<Nanos>,
+) -> Measurement {
+    let in_group = |session: &u64| {
+        let labels = system.session_groups.get(session);
+        group == ALL_CLIENTS || labels.is_some_and(|labels| labels.contains(group))
+    };
+    let refused = system
+        .attempts_in(window.start..window.end.max(window.start))
+        .filter(|it| {
+            it.class == class
+                && it.error.as_deref() == Some(OVERLOADED_ERROR)
+                && it.done < history.load_end()
+                && in_group(&it.session)
+        });
+    let mut latencies = Quantiles::default();
+    refused.for_each(|it| latencies.add(it.done.since(it.sent)));
+    latencies.percentile(99).map_or(Measurement::Unresolved, |(low, high)| {
+        Measurement::interval(millis(high), millis(high.saturating_sub(low)), 0.0)
+    })
+}
+
+/// Returns the fraction of users with at least 99.9% successful operations. Probes are excluded.
+fn users_within_slo<'a>(samples: impl Iterator<Item = Sample<'a>>) -> Measurement {
+    let mut users: BTreeMap<u64, (usize, usize)> = BTreeMap::new();
+    for sample in samples.filter(|sample| !sample.probe) {
+        let (failed, all) = users.entry(sample.session).or_default();
+        *failed += usize::from(!sample.ok);
+        *all += 1;
+    }
+    if users.is_empty() {
+        return Measurement::Unresolved;
+    }
+    let served = users.values().filter(|(failed, all)| failed * 1000 <= *all).count();
+    ratio(served, users.len())
+}
+
+/// Returns `part / whole`, rounded down to millionths.
+#[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
+fn ratio(part: usize, whole: usize) -> Measurement {
+    Measurement::count((part as f64 / whole as f64 * 1e6).floor() / 1e6)
+}
+
+/// Returns the latency at the given quantile, in thousandths. Failed operations count as infinitely slow.
+fn percentile<'a>(samples: impl Iterator<Item = Sample<'a>>, per_mille: usize) -> Measurement {
+    let (mut all, mut latencies, mut without_lag) = (0_usize, Quantiles::default(), Quantiles::default());
+    for sample in samples.inspect(|_| all += 1).filter(|it| it.ok) {
+        latencies.add(sample.latency());
+        // The harness's lag is part of each latency, but not the system's doing.
+        without_lag.add(sample.latency().saturating_sub(sample.lag));
+    }
+    let rank = (all * per_mille).div_ceil(1000).max(1) - 1;
+    match latencies.at_rank(rank).zip(without_lag.at_rank(rank)) {
+        Some(((_, high), (low, _))) => Measurement::millis(millis(high), 0.0).including(millis(low)),
+        None => Measurement::Never,
+    }
+}

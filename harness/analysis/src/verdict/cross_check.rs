@@ -1,0 +1,214 @@
+//! Compares what faults did with what clients saw. If the two contradict each other, the fault missed its target.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use firedrill_core::{
+    base::Nanos,
+    history::{
+        ClockError, DiskPowerLoss, DiskRecovery, NodeUnreachable, Outcome, Phase, PodRestart, ProcessChange,
+        Unreachable,
+    },
+};
+
+use crate::{
+    checks::{DataLoss, describe::timestamp},
+    window::{Attempt, History, SystemView},
+};
+
+/// A node may serve this long before the harness notices that it has started or resumed.
+const NOTICE_DELAY: Duration = Duration::from_millis(500);
+/// Fewer acknowledged writes than this do not show that a disk is unused.
+const WRITES_MIN: usize = 5;
+/// No record of a write is smaller than the item's id.
+const RECORD_BYTES_MIN: u64 = 8;
+
+/// A time in which a node cannot have answered.
+struct Silence {
+    why: Unreachable,
+    during: Range<Nanos>,
+}
+
+/// Describes each node that answered requests while it was dead, frozen or cut off from clients.
+///
+/// Only `answered_by` counts. The node that the workload chose proves nothing, because a client may go elsewhere. A
+/// driver's answer without a node is impossible only while no node can answer.
+pub(crate) fn impossible_answers(history: &History, system: &SystemView) -> Vec<String> {
+    let silences = silences(history, system);
+    let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
+    let clock_error = Duration::from_nanos(clock_error.unwrap_or(0));
+    let mut found: BTreeMap<&str, (usize, (Nanos, &Silence))> = BTreeMap::new();
+    let nodes = driver_nodes(system);
+    let suspects = |answered_by: Option<&str>| match answered_by {
+        Some(node) => silences.get_key_value(node).map(|it| std::slice::from_ref(it.0)),
+        None => Some(&nodes[..]).filter(|all| !all.is_empty() && all.iter().all(|it| silences.contains_key(it))),
+    };
+    let mut answers = system.attempt_counts();
+    if !answers.any(|(it, _)| suspects(it.answered_by.as_deref()).is_some()) {
+        return Vec::new();
+    }
+    let is_served = |it: &Attempt<'_>| it.outcome == Outcome::Ok && it.class.is_load(it.session);
+    for attempt in system.attempts().filter(is_served) {
+        let Some(suspects) = suspects(attempt.answered_by.as_deref()) else {
+            continue;
+        };
+        let (sent, done) = (attempt.sent.minus(clock_error), attempt.done.plus(clock_error));
+        let silence_of = |node: &&str| {
+            let mut silences = silences[*node].iter();
+            silences.find(|it| it.during.start < sent && done < it.during.end)
+        };
+        if suspects.iter().all(|node| silence_of(node).is_some())
+            && let Some(silence) = silence_of(&suspects[0])
+        {
+            let node = if let [only] = suspects { only } else { "a node" };
+            let (count, first) = found.entry(node).or_insert((0, (done, silence)));
+            *count += 1;
+            *first = std::cmp::min_by_key(*first, (done, silence), |it| it.0);
+        }
+    }
+    let describe = |(node, (count, (_, first))): (&str, (usize, (Nanos, &Silence)))| {
+        let state = match first.why {
+            Unreachable::Dead => "dead",
+            Unreachable::Frozen => "frozen",
+            Unreachable::CutOff => "cut off from clients",
+        };
+        format!(
+            "{count} requests succeeded at {node} of {} although it was confirmed {state} at {}; something else \
+             answers for it, or the client bypasses the address that it was given",
+            system.name,
+            timestamp(first.during.start)
+        )
+    };
+    found.into_iter().map(describe).collect()
+}
+
+/// Returns the nodes of a system with a driver, if the run started them and so knows them all.
+fn driver_nodes(system: &SystemView) -> Vec<&str> {
+    let mut first_changes = BTreeMap::new();
+    for process in system.processes.iter().filter(|_| system.guarantee.is_some()) {
+        first_changes.entry(&*process.node).or_insert(&process.change);
+    }
+    let is_complete = first_changes.values().all(|it| **it == ProcessChange::Started);
+    first_changes.into_keys().filter(|_| is_complete).collect()
+}
+
+/// Returns the times in which each node cannot have answered.
+fn silences<'a>(history: &History, system: &'a SystemView) -> BTreeMap<&'a str, Vec<Silence>> {
+    let next_run = |node: &str, after: Nanos| {
+        let mut later = system.processes.iter().filter(|it| it.node == node && it.at >= after);
+        let next = later.find(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Continued));
+        next.map(|it| it.at.minus(NOTICE_DELAY))
+    };
+    let mut all: BTreeMap<&str, Vec<Silence>> = BTreeMap::new();
+    let mut add = |node: &'a str, why, from: Nanos, ends: &mut dyn Iterator<Item = Nanos>| {
+        let during = from..ends.fold(history.tear_down(), Nanos::min);
+        all.entry(node).or_default().push(Silence { why, during });
+    };
+    // A supervisor may replace a node that exits by itself long before the harness notices.
+    let exits = system.processes.iter();
+    for exit in exits.filter(|it| matches!(it.change, ProcessChange::Ended { asked_for: true, .. })) {
+        let faults = history.faults_of(&system.name);
+        let faults = faults.filter(|it| it.targets.contains(&exit.node) && it.healed.is_none_or(|at| at >= exit.at));
+        let pods = system.events::<PodRestart>();
+        let pods = pods.filter(|it| it.node == exit.node && it.at >= exit.at);
+        let ends = faults
+            .filter_map(|it| it.heal_requested)
+            .chain(pods.map(|it| it.released));
+        let mut ends = ends.chain(next_run(&exit.node, exit.at));
+        add(&exit.node, Unreachable::Dead, exit.at, &mut ends);
+    }
+    for it in system.events::<NodeUnreachable>() {
+        let fault = history.faults_of(&system.name).find(|fault| fault.id == it.fault);
+        let heal = fault.and_then(|fault| fault.heal_requested);
+        let resumed = next_run(&it.node, it.at).filter(|_| it.why != Unreachable::CutOff);
+        let mut ends = [heal, resumed, Some(it.expires)].into_iter().flatten();
+        add(&it.node, it.why, it.at, &mut ends);
+    }
+    all
+}
+
+/// Describes each power loss of a disk that did not hold the acknowledged writes.
+///
+/// A node must have used its disk if it acknowledged writes or reported being a follower. Others, such as sentinels,
+/// need not, as long as some target of the fault did.
+pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec<String> {
+    let steady = history.phases.start(Phase::Steady).unwrap_or_default();
+    let mut by_fault: BTreeMap<&str, Vec<&DiskPowerLoss>> = BTreeMap::new();
+    for loss in system.events::<DiskPowerLoss>() {
+        by_fault.entry(&loss.fault).or_default().push(loss);
+    }
+    let recoveries = || system.events::<DiskRecovery>();
+    let mut problems = Vec::new();
+    for (fault, disks) in by_fault {
+        let before = steady..disks[0].at;
+        let (mut writes, mut by_node) = (0, BTreeMap::<&str, u64>::new());
+        // If no node kept its power, writes that began after the last one to any disk cannot have survived on them.
+        let last_write = disks.iter().filter_map(|it| it.last_write).max().unwrap_or(steady);
+        let mut later = 0;
+        let items = system.items_in(Nanos(0)..before.end);
+        for item in items.filter(|it| it.acked.is_some_and(|at| before.contains(&at))) {
+            later += usize::from(item.sent > last_write);
+            if item.sent >= steady {
+                writes += 1;
+                *by_node.entry(item.acked_by.map_or("", |it| it)).or_default() += 1;
+            }
+        }
+        let acknowledged = |disk: &DiskPowerLoss| by_node.get(&*disk.node).copied().unwrap_or(0);
+        let is_unused = |disk: &&DiskPowerLoss| {
+            disk.last_write < Some(steady)
+                || disk.bytes_written < acknowledged(disk) * RECORD_BYTES_MIN
+                // A node that keeps its data there looks for it after the restart, even if all of it is gone.
+                || recoveries().any(|it| it.node == disk.node && !it.searched_disk)
+        };
+        let holds_data = |disk: &&DiskPowerLoss| {
+            let mut statuses = system.observed.iter();
+            acknowledged(disk) > 0
+                || statuses.any(|it| {
+                    it.node == disk.node && before.contains(&it.at) && it.groups().iter().any(|group| !group.leader)
+                })
+        };
+        let is_total = system
+            .processes
+            .iter()
+            .all(|it| disks.iter().any(|disk| disk.node == it.node));
+        // No write can have survived on the disks if no node read them back. They then hold something else, such as logs.
+        let is_unread = recoveries().count() >= disks.len() && recoveries().all(|it| !it.read_disk);
+        let is_bypassed = is_total && (later >= WRITES_MIN || is_unread);
+        let mut unused: Vec<&DiskPowerLoss> = disks
+            .iter()
+            .copied()
+            .filter(|it| is_bypassed || is_unused(it))
+            .collect();
+        if unused.len() < disks.len() {
+            unused.retain(holds_data);
+        }
+        let targets = || recoveries().filter(|it| disks.iter().any(|disk| disk.node == it.node));
+        let mut outside = targets().filter(|it| it.outside_bytes >= writes as u64 * RECORD_BYTES_MIN);
+        if writes < WRITES_MIN {
+            continue;
+        }
+        if let Some((node, file)) = outside.find_map(|it| Some((&it.node, it.outside_file.as_ref()?))) {
+            problems.push(format!(
+                "fault {fault} missed the data of {node}: it wrote {file} under load and read it back after the \
+                 restart; keep that file in `{{disk}}`"
+            ));
+        } else if !unused.is_empty() {
+            let nodes: Vec<&str> = unused.iter().map(|it| &*it.node).collect();
+            problems.push(format!(
+                "fault {fault} missed the data of {}: {writes} writes were acknowledged before it, and the disk did \
+                 not receive them, or they were never read back from it; keep the node's data in `{{disk}}`, \
+                 or use `kill` for a node that stores nothing",
+                nodes.join(", ")
+            ));
+        } else if let Some((node, why)) = targets().find_map(|it| Some((&it.node, it.incomplete_search.as_ref()?))) {
+            problems.push(format!(
+                "fault {fault} may have missed the data of {node}: the search for files outside `{{disk}}` {why}; keep \
+                 large directories out of the node's directory, arguments and environment"
+            ));
+        }
+    }
+    // A system that keeps writes in memory also leaves its disk unused, but then the fault has met them.
+    if !problems.is_empty() && DataLoss::count(history).lost > 0 {
+        problems.clear();
+    }
+    problems
+}

@@ -1,0 +1,344 @@
+//! Decides whether the host was overloaded, and which exceeded budgets that or the generator's lag may explain.
+//!
+//! Only load from outside the run counts. An overload never voids a run that passes, and never excuses a safety violation.
+
+use std::{collections::BTreeMap, ops::Range, time::Duration};
+
+use firedrill_core::{
+    base::{
+        Nanos, Reorder,
+        expr::{EVERY_FAULT, Expr, Scope, Unit},
+        millis,
+    },
+    history::{Class, HostSample, Phase},
+};
+
+use crate::{
+    metrics::{
+        load::{LoadSummary, load_operations},
+        recovery::{ALL_CLIENTS, RUN, Sample, Sampler, SystemRecovery, analyze_recovery},
+    },
+    verdict::budget::{BudgetResult, BudgetVerdict, evaluate_budgets},
+    window::History,
+};
+
+/// The share of the processors that other programs must use. One busy processor of two usually leaves enough.
+const OTHERS_MIN: f64 = 0.65;
+/// That share if the rest is not enough, so that a thread of the run waits most of the time.
+const OTHERS_MIN_IF_WAITING: f64 = 0.25;
+const PRESSURE_MIN: f64 = 0.25;
+const STEAL_MIN: f64 = 0.2;
+const DISK_LATENCY_MS_MIN: f64 = 100.0;
+/// The number of consecutive disk requests that one operation is assumed to wait for.
+const DISK_REQUESTS: f64 = 4.0;
+/// A run that moves this many bytes per second may have slowed the disk itself.
+const OWN_DISK_RATE_MAX: f64 = 8_000_000.0;
+/// A thread that waits for this share of the time cannot keep up, so queues may grow for as long as that lasts.
+const STARVED_MIN: f64 = 0.75;
+/// Metrics that are at least as long as any time without a success during a fault.
+const OUTAGE_METRICS: [&str; 3] = ["downtime", "worst_gap", "time_to_recover"];
+
+/// The intervals of a run in which the host was overloaded.
+#[derive(Clone, Debug)]
+pub(crate) struct Overload {
+    intervals: Vec<Interval>,
+    /// The length of all sampled intervals.
+    sampled_ms: f64,
+    /// What was measured, as a sentence.
+    pub(crate) cause: String,
+}
+
+#[derive(Clone, Debug)]
+struct Interval {
+    during: Range<Nanos>,
+    /// By how much the host may have delayed the run in it.
+    lost_ms: f64,
+}
+
+impl Interval {
+    fn length_ms(&self) -> f64 {
+        millis(self.during.end.since(self.during.start))
+    }
+
+    fn is_starved(&self) -> bool {
+        self.lost_ms >= self.length_ms() * STARVED_MIN
+    }
+}
+
+fn length_ms(sample: &HostSample) -> f64 {
+    millis(sample.at.since(sample.from))
+}
+
+/// Returns the delay from other programs' use of the processors, if they wanted most and tasks had to wait.
+fn cpu_delay_ms(sample: &HostSample) -> Option<f64> {
+    let pressure = sample
+        .cpu_pressure
+        .or(sample.run_queue_ms.map(|it| it / length_ms(sample)))?;
+    // The scheduler shares the processors among sessions, so many busy threads may get no more than one does.
+    let is_crowded = sample.other_threads > Some(sample.processors);
+    let is_waiting = sample.run_queue_ms > Some(length_ms(sample) / 2.0);
+    let share = if is_waiting { OTHERS_MIN_IF_WAITING } else { OTHERS_MIN };
+    let is_busy = is_crowded || sample.other_processors? >= f64::from(sample.processors) * share;
+    (is_busy && pressure >= PRESSURE_MIN).then(|| sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)))
+}
+
+#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
+    let (sum, count) = values.fold((0.0, 0_usize), |(sum, count), it| (sum + it, count + 1));
+    (count > 0).then(|| sum / count as f64)
+}
+
+impl Overload {
+    /// Returns the overload in the measured part of the run, or in all of it if the steady phase never began.
+    #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^52")]
+    pub(crate) fn of(history: &History) -> Option<Self> {
+        let from = history.phases.start(Phase::Steady).unwrap_or_default();
+        let samples = history.host.iter();
+        let samples = samples.filter(|it| it.at > from.max(it.from) && it.from < history.tear_down());
+        let sampled_ms: f64 = samples.clone().map(length_ms).sum();
+        let own_rate = samples.clone().map(|it| it.own_disk_bytes as f64).sum::<f64>() / (sampled_ms / 1e3);
+        let steal = |it: &HostSample| Some(it.steal).filter(|steal| *steal >= STEAL_MIN);
+        let disk = |it: &HostSample| {
+            let slow = it.disk_latency_ms.filter(|ms| *ms >= DISK_LATENCY_MS_MIN);
+            slow.filter(|_| own_rate < OWN_DISK_RATE_MAX)
+        };
+        let interval = |it: &HostSample| {
+            let delays = [
+                cpu_delay_ms(it),
+                steal(it).map(|share| share * length_ms(it)),
+                disk(it).map(|ms| (ms * DISK_REQUESTS).min(length_ms(it)).max(ms)),
+            ];
+            Some(Interval {
+                during: it.from..it.at,
+                lost_ms: delays.into_iter().flatten().reduce(|a, b| a + b)?,
+            })
+        };
+        let intervals: Vec<Interval> = samples.clone().filter_map(interval).collect();
+        let busy = samples.clone().filter(|it| cpu_delay_ms(it).is_some());
+        let pressure = mean(busy.clone().filter_map(|it| it.cpu_pressure));
+        let pressure = pressure.map_or_else(String::new, |it| format!(" (CPU pressure {:.0} %)", it * 100.0));
+        let processors = samples.clone().next()?.processors;
+        let causes = [
+            mean(busy.filter_map(|it| it.other_processors))
+                .map(|it| format!("other programs used {it:.1} of {processors} processors{pressure}")),
+            mean(samples.clone().filter_map(steal)).map(|it| format!("steal time was {:.0} %", it * 100.0)),
+            mean(samples.filter_map(disk)).map(|it| format!("disk latency was {it:.0} ms")),
+        ];
+        let cause = format!(
+            "the host was overloaded for {:.1} of {:.1} s: {}",
+            intervals.iter().map(Interval::length_ms).sum::<f64>() / 1e3,
+            sampled_ms / 1e3,
+            Vec::from_iter(causes.into_iter().flatten()).join(", ")
+        );
+        (!intervals.is_empty()).then_some(Self {
+            intervals,
+            sampled_ms,
+            cause,
+        })
+    }
+
+    fn length_ms(&self) -> f64 {
+        self.intervals.iter().map(Interval::length_ms).sum()
+    }
+
+    /// Returns whether the overload was more than a moment of the run.
+    pub(crate) fn is_sustained(&self) -> bool {
+        self.length_ms() >= (self.sampled_ms / 10.0).min(5000.0) || self.delay_ms(0.0) >= 1000.0
+    }
+
+    fn starved_share(&self) -> f64 {
+        let starved = self.intervals.iter().filter(|it| it.is_starved());
+        starved.map(Interval::length_ms).sum::<f64>() / self.sampled_ms
+    }
+
+    /// Returns whether the run lost so much time that the system may never have had a chance to recover.
+    pub(crate) fn is_severe(&self) -> bool {
+        self.intervals.iter().map(|it| it.lost_ms).sum::<f64>() >= self.sampled_ms / 2.0
+    }
+
+    /// Returns the most that the host may have added to a time that was measured as `span_ms`.
+    fn delay_ms(&self, span_ms: f64) -> f64 {
+        let (mut longest, mut lost, mut first) = (0.0_f64, 0.0, 0);
+        for interval in &self.intervals {
+            lost += interval.lost_ms;
+            while millis(interval.during.start.since(self.intervals[first].during.end)) > span_ms {
+                lost -= self.intervals[first].lost_ms;
+                first += 1;
+            }
+            longest = longest.max(lost);
+        }
+        let continues = |a: &Interval, b: &Interval| a.is_starved() && b.is_starved() && a.during.end == b.during.start;
+        let stretches = self.intervals.chunk_by(continues);
+        let stretches = stretches.map(|stretch| stretch.iter().map(|it| it.lost_ms).sum());
+        stretches.fold(longest, f64::max)
+    }
+
+    /// Returns the longest time without a success during a selected fault, less what the host took of that very time.
+    fn outage_floor_ms(&self, history: &History, expr: &Expr) -> f64 {
+        let Some(class) = Class::named(&expr.class).filter(|_| OUTAGE_METRICS.contains(&expr.metric.name)) else {
+            return 0.0;
+        };
+        let mut floor = 0.0_f64;
+        let systems = history.systems.values();
+        for system in systems.filter(|it| expr.system().is_none_or(|name| name == it.name)) {
+            let faults = history.faults_affecting(system);
+            let faults = faults.filter(|it| [RUN, EVERY_FAULT, &it.id].contains(&expr.fault()));
+            let windows = faults.filter_map(|it| Some(it.effective?..it.heal_requested?));
+            let sampler = Sampler::new(history, system);
+            let mut samples = sampler
+                .samples(class, ALL_CLIENTS, Nanos(0)..history.load_end())
+                .peekable();
+            if samples.peek().is_none() {
+                continue;
+            }
+            for gap in longest_gaps(samples, windows.collect()) {
+                let overlaps = |it: &&Interval| it.during.start < gap.end && gap.start < it.during.end;
+                let lost: f64 = self.intervals.iter().filter(overlaps).map(|it| it.lost_ms).sum();
+                floor = floor.max(millis(gap.end.since(gap.start)) - lost);
+            }
+        }
+        floor
+    }
+
+    /// Returns whether the host's delays can account for the whole excess of a budget.
+    fn explains(&self, expr: &Expr, budget: &BudgetResult) -> bool {
+        match (expr.metric.unit, budget.actual.low()) {
+            // As with `lost-acked`, a slow host does not excuse a proven loss.
+            _ if expr.metric.name == "lost" => false,
+            (Unit::Millis, Some(low)) => expr.holds((low - self.delay_ms(low)).max(0.0)),
+            (Unit::Ratio, Some(_)) => is_within(expr, budget, self.starved_share()),
+            _ => self.is_severe(),
+        }
+    }
+
+    /// Makes the exceeded budgets inconclusive that the host may have broken. Returns whether there were any.
+    pub(crate) fn excuse(&self, history: &mut History, budgets: &mut [BudgetResult]) -> bool {
+        let (mut relaxed, mut any) = (None, false);
+        for (index, expr, budget) in exceeded(budgets) {
+            let floor = self.outage_floor_ms(history, &expr);
+            if floor > 0.0 && !expr.holds(floor) {
+                continue;
+            }
+            // Slow answers count as an outage, so a small delay can prolong one for as long as the overload lasts.
+            let may_be_slowness = expr.metric.scope == Scope::Recovery
+                && expr.metric.unit == Unit::Millis
+                && budget.actual.low().map_or_else(
+                    || self.is_sustained(),
+                    |low| expr.holds((low - self.length_ms()).max(0.0)),
+                );
+            let mut is_slowness = || {
+                let relaxed = &relaxed.get_or_insert_with(|| self.relaxed_budgets(history))[index];
+                relaxed.verdict != BudgetVerdict::Fail || self.explains(&expr, relaxed)
+            };
+            if self.explains(&expr, budget) || (may_be_slowness && is_slowness()) {
+                make_inconclusive(budget, "the overloaded host");
+                any = true;
+            }
+        }
+        any
+    }
+
+    /// Calls `analyze` with a history whose baselines allow for the host's delay of a single operation.
+    fn relaxed<T>(
+        &self,
+        history: &mut History,
+        analyze: impl FnOnce(&History, BTreeMap<String, SystemRecovery>) -> T,
+    ) -> T {
+        history.latency_margin = Duration::try_from_secs_f64(self.delay_ms(0.0) / 1e3).unwrap_or_default();
+        let systems = history.systems.iter();
+        let recovery = systems
+            .map(|(name, it)| (name.clone(), analyze_recovery(history, it)))
+            .collect();
+        let result = analyze(history, recovery);
+        history.latency_margin = Duration::ZERO;
+        result
+    }
+
+    fn relaxed_budgets(&self, history: &mut History) -> Vec<BudgetResult> {
+        self.relaxed(history, |history, recovery| {
+            evaluate_budgets(history, &recovery, &crate::metrics::admin::operations(history))
+        })
+    }
+
+    /// Widens the intervals of the recovery times by the outages that may only be the host's slowness.
+    pub(crate) fn widen(&self, history: &mut History, recovery: &mut BTreeMap<String, SystemRecovery>) {
+        let relaxed = self.relaxed(history, |_, recovery| recovery);
+        // Both analyses have the same rows in the same order.
+        for (own, relaxed) in recovery.values_mut().zip(relaxed.values()) {
+            own.rows
+                .iter_mut()
+                .zip(&relaxed.rows)
+                .for_each(|(own, relaxed)| own.lower_limits_to(relaxed));
+        }
+    }
+}
+
+/// Returns the longest interval without a success in each window. `samples` must be sorted by `intended`.
+fn longest_gaps<'a>(samples: impl Iterator<Item = Sample<'a>>, mut windows: Vec<Range<Nanos>>) -> Vec<Range<Nanos>> {
+    windows.sort_by_key(|it| it.start);
+    let end = windows.iter().map(|it| it.end).max().unwrap_or_default();
+    let mut gaps = vec![Range::default(); windows.len()];
+    // Each window shrinks to the part after its latest success.
+    let (mut begun, mut open) = (0, Vec::new());
+    let mut succeed = |at: Nanos| {
+        while windows.get(begun).is_some_and(|it| it.start <= at) {
+            open.push(begun);
+            begun += 1;
+        }
+        open.retain(|&index| {
+            let (window, longest): (_, &mut Range<Nanos>) = (&mut windows[index], &mut gaps[index]);
+            let gap = std::mem::replace(&mut window.start, at)..at.min(window.end);
+            if gap.end.since(gap.start) >= longest.end.since(longest.start) {
+                *longest = gap;
+            }
+            at < window.end
+        });
+    };
+    let mut successes = Reorder::default();
+    for sample in samples.take_while(|it| it.intended < end).filter(|it| it.ok) {
+        successes.push(sample.done);
+        successes.release(|done| *done < sample.intended, &mut succeed);
+    }
+    successes.finish(&mut succeed);
+    succeed(Nanos(u64::MAX));
+    gaps
+}
+
+/// Makes the budgets inconclusive that are exceeded by less than the generator lagged, if it lagged beyond its limit.
+pub(crate) fn excuse_lag(history: &History, load: &LoadSummary, budgets: &mut [BudgetResult]) {
+    let limit = millis(history.plan().validity.lag_p99.get());
+    for (_, expr, budget) in exceeded(budgets).filter(|_| load.lag_p99_ms > limit) {
+        // Late operations arrive in a burst, which the system may rightly refuse.
+        let late = load_operations(history).map(|it| f64::from(millis(it.sent.since(it.intended)) > limit));
+        let margin = match expr.metric.unit {
+            Unit::Millis => load.lag_p99_ms,
+            Unit::Ratio => mean(late).unwrap_or(0.0),
+            Unit::Count => 0.0,
+        };
+        if is_within(&expr, budget, margin) {
+            make_inconclusive(budget, "the generator's lag");
+        }
+    }
+}
+
+fn exceeded(budgets: &mut [BudgetResult]) -> impl Iterator<Item = (usize, Expr, &mut BudgetResult)> {
+    let failed = budgets
+        .iter_mut()
+        .enumerate()
+        .filter(|(_, it)| it.verdict == BudgetVerdict::Fail);
+    failed.filter_map(|(index, it)| Some((index, it.expr.parse().ok()?, it)))
+}
+
+/// Returns whether the budget may hold if its measurement is wrong by `margin` more.
+fn is_within(expr: &Expr, budget: &BudgetResult, margin: f64) -> bool {
+    let ends = [
+        budget.actual.low().map(|it| (it - margin).max(0.0)),
+        budget.actual.high().map(|it| it + margin),
+    ];
+    ends.into_iter().flatten().any(|it| expr.holds(it))
+}
+
+fn make_inconclusive(budget: &mut BudgetResult, cause: &str) {
+    budget.verdict = BudgetVerdict::Unknown;
+    budget.why = format!("measured {}, which {cause} may have caused", budget.format_actual());
+}

@@ -1,0 +1,230 @@
+//! The state that checkers and metrics read. Rare events are kept as lists, and frequent ones in packed tables.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
+
+use firedrill_core::{
+    base::{LookupMap, Nanos},
+    history::{
+        Custom, CustomEvent, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind, Header, HealthCheck, HostSample,
+        Migration, Notification, Observed, Phase, Phases, ProcessEvent, SessionChange, TraceIds,
+    },
+    plan::RecordedPlan,
+};
+
+use super::{
+    Device, HistoryBuilder, StoredRead, Stream, Totals, audit::Audit, deliveries::Arrivals, name::Names,
+    operations::Operations, reads::ReadEvidence,
+};
+
+/// What is known about a run from its events so far.
+#[derive(Clone, Debug)]
+pub struct History {
+    /// Its first record.
+    pub header: Header,
+    /// Added to the latency limit of every baseline. It is zero, except when the analysis asks whether an overloaded
+    /// host explains a slow recovery.
+    pub latency_margin: Duration,
+    /// The phases.
+    pub phases: Phases,
+    /// The faults of all systems, see `fault_windows`.
+    pub faults: Vec<FaultWindow>,
+    /// The admin operations of all systems.
+    pub migrations: Vec<Migration>,
+    /// Events about the harness itself.
+    pub harness: Vec<HarnessEvent>,
+    /// The host's load, in time order.
+    pub host: Vec<HostSample>,
+    /// The violations that the run reported while it went on, as recorded. No check reads them.
+    pub violations: Vec<firedrill_core::history::Violation>,
+    /// The systems, by name.
+    pub systems: BTreeMap<String, SystemView>,
+    /// The time of the last event.
+    pub ended: Nanos,
+    /// The ids of its traces.
+    pub trace_ids: TraceIds,
+}
+
+/// The part of a [`History`] that concerns one system.
+#[derive(Clone, Debug, Default)]
+pub struct SystemView {
+    /// Its name.
+    pub name: String,
+    /// Its kind.
+    pub kind: String,
+    /// Whether its nodes are known to report state digests, so that their absence makes `consensus` inconclusive.
+    pub reports_digests: bool,
+    /// What it guarantees, if it is tested through a driver.
+    pub guarantee: Option<Guarantee>,
+    /// The other systems whose faults can cause an outage of this one.
+    pub affected_by: BTreeSet<String>,
+    /// Health checks of its nodes, as recorded.
+    pub health_checks: Vec<HealthCheck>,
+    /// The first item id that more than one operation uses, which indicates a generator bug.
+    pub item_conflict: Option<u64>,
+    /// The first item whose write was recorded only after checkers had stopped waiting for it.
+    pub late_write: Option<u64>,
+    /// Notifications, sorted by time and sequence number.
+    pub notifications: Vec<Notification>,
+    /// The events that extensions define, sorted by start time.
+    pub custom: Vec<Custom<dyn CustomEvent>>,
+    /// The devices, by [`Device::index`].
+    pub devices: Vec<Device>,
+    /// What each device received of each log.
+    pub streams: Vec<Stream>,
+    /// Incremental and final reads, sorted by start time.
+    pub reads: Vec<StoredRead>,
+    /// Node status samples, in time order. Of their gauges, only [`firedrill_core::history::STATUS_DELAY_GAUGE`] is kept.
+    pub observed: Vec<Observed>,
+    /// Process events, in time order.
+    pub processes: Vec<ProcessEvent>,
+    /// Session changes other than [`SessionChange::Current`], in time order.
+    pub sessions: Vec<SessionUpdate>,
+    /// The client groups of each session, such as `zone:europe`.
+    pub session_groups: BTreeMap<u64, BTreeSet<String>>,
+    /// For each group's log, the recipients of the items after each position, sorted. An extension supplies them.
+    pub group_members: LookupMap<String, Vec<(u64, Vec<u64>)>>,
+    /// When the last message arrived on a device.
+    pub last_arrival: Nanos,
+    /// Counts of writes and deliveries. They are zero until the history is finished.
+    pub totals: Totals,
+    pub(super) names: Names,
+    pub(super) operations: Operations,
+    pub(super) arrivals: Arrivals,
+    pub(super) evidence: ReadEvidence,
+    pub(super) audit: Audit,
+}
+
+/// A change of a device's session. The fields are those of [`SessionEvent`](firedrill_core::history::SessionEvent).
+#[derive(Clone, Debug, PartialEq)]
+#[expect(missing_docs, reason = "the event documents the fields")]
+pub struct SessionUpdate {
+    pub at: Nanos,
+    pub session: u64,
+    pub user: u64,
+    pub device: u32,
+    pub change: SessionChange,
+}
+
+impl History {
+    /// Returns the plan.
+    #[must_use]
+    pub const fn plan(&self) -> &RecordedPlan {
+        &self.header.plan
+    }
+
+    /// Returns how long metrics must stay at the baseline before a system counts as recovered.
+    #[must_use]
+    pub const fn stable_for(&self) -> Duration {
+        self.plan().settle.stable_for.get()
+    }
+
+    /// Returns the start time of each restore of this system, with the backup's recovery point if known, in time order.
+    #[must_use]
+    pub fn restores(&self, system: &SystemView) -> Vec<(Nanos, Option<Nanos>)> {
+        let own = self.migrations.iter().filter(|it| it.system == system.name);
+        let recovery_point = |id: &str| own.clone().find(|it| it.id == id)?.covers;
+        let from = own
+            .clone()
+            .filter_map(|it| Some((it.began()?, recovery_point(it.begins_from.as_deref()?))));
+        from.collect()
+    }
+
+    /// Builds a finished history from events in any order, without running checkers.
+    #[must_use]
+    pub fn new(header: Header, events: Vec<Event>) -> Self {
+        HistoryBuilder::fold(header, events, &mut |_, _, _| {})
+    }
+
+    /// Returns the faults of one system, including both flaps and their bursts.
+    pub fn faults_of<'a>(&'a self, system: &'a str) -> impl Iterator<Item = &'a FaultWindow> {
+        self.faults.iter().filter(move |f| f.system == system)
+    }
+
+    /// Returns the faults of one system, and those of the systems that can affect it.
+    pub fn faults_affecting<'a>(&'a self, system: &'a SystemView) -> impl Iterator<Item = &'a FaultWindow> {
+        let faults = self.faults.iter();
+        faults.filter(move |it| it.system == system.name || system.affected_by.contains(&it.system))
+    }
+
+    /// Returns whether the history has a harness event of this kind.
+    #[must_use]
+    pub fn has_event(&self, kind: HarnessKind) -> bool {
+        self.harness.iter().any(|e| e.kind == kind)
+    }
+
+    /// Returns when the load ended: the start of the drain, or else the end of the history.
+    #[must_use]
+    pub fn load_end(&self) -> Nanos {
+        self.phases.load_end().unwrap_or(self.ended)
+    }
+
+    /// Returns when the run began closing sessions, or else the end of the history.
+    #[must_use]
+    pub fn fenced_from(&self) -> Nanos {
+        let ends = [Phase::Fence, Phase::ReadBack, Phase::TearDown];
+        ends.iter()
+            .find_map(|phase| self.phases.start(*phase))
+            .unwrap_or(self.ended)
+    }
+
+    /// Returns when tear-down began. Later events say nothing about the system.
+    #[must_use]
+    pub fn tear_down(&self) -> Nanos {
+        self.phases.start(Phase::TearDown).unwrap_or(Nanos(u64::MAX))
+    }
+}
+
+impl SystemView {
+    /// Returns the custom events of type `T`, sorted by start time.
+    pub fn events<T: CustomEvent>(&self) -> impl Iterator<Item = &T> {
+        self.custom.iter().filter_map(Custom::get)
+    }
+
+    /// Returns whether the recipients of its items are a driver's consumer or sessions.
+    #[must_use]
+    pub const fn has_consumer(&self) -> bool {
+        self.guarantee.is_some() && !self.devices.is_empty()
+    }
+
+    /// Returns the session under which the deliveries to the device of `update` are counted. The members of a consumer group
+    /// are one device, so they share it.
+    #[must_use]
+    pub fn recipient_session(&self, update: &SessionUpdate) -> u64 {
+        let device = self.devices_of(update.user).find(|it| it.device == update.device);
+        device.map_or(update.session, |it| it.session)
+    }
+
+    /// Returns each period in which a client fault kept a session paused or disconnected, with the update that began it. A
+    /// period that never ended lasts until `u64::MAX`.
+    #[must_use]
+    pub fn held_sessions(&self) -> Vec<(&SessionUpdate, Range<Nanos>)> {
+        let (mut periods, mut open) = (Vec::new(), BTreeMap::new());
+        for update in &self.sessions {
+            match update.change {
+                SessionChange::Paused | SessionChange::Held => drop(open.insert(update.session, update)),
+                SessionChange::Resumed | SessionChange::Released => {
+                    periods.extend(open.remove(&update.session).map(|it| (it, it.at..update.at)));
+                }
+                _ => {}
+            }
+        }
+        periods.extend(open.into_values().map(|it| (it, it.at..Nanos(u64::MAX))));
+        periods
+    }
+
+    /// Returns the number of attempts and arrivals.
+    #[must_use]
+    pub fn len(&self) -> u64 {
+        self.attempt_counts().map(|(_, count)| count).sum::<u64>() + self.arrivals.count
+    }
+
+    /// Returns whether there are neither attempts nor arrivals.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
