@@ -145,7 +145,7 @@ fn annotations(run: &Path, analysis: &RunAnalysis) -> String {
         analysis
             .reasons
             .first()
-            .map_or("no check was violated and no budget was exceeded", String::as_str)
+            .map_or("no check was violated and no budget was exceeded", |it| &it.text)
     );
     github(level, &path, 0, 0, &message)
 }

@@ -47,7 +47,7 @@ pub const ALL: &[Output] = &[
     Output {
         file_name: "latency.hlog",
         description: "latency per second and class, as an HdrHistogram interval log",
-        render: |analysis| Ok(analysis.over_time.latency_log.clone().map_err(std::io::Error::other)?),
+        render: |analysis| Ok(analysis.latency_log.to_bytes()?),
     },
     #[cfg(feature = "otlp")]
     Output {

@@ -6,12 +6,12 @@ use firedrill_analysis::{
         Measurement,
         recovery::{ALL_CLIENTS, RUN, Row},
     },
-    verdict::{RunAnalysis, failed_fast::has_failed_fast},
+    verdict::RunAnalysis,
     window::{History, NodeState, SystemView, judge_traffic, node_results},
 };
 use firedrill_core::{
     base::Exit,
-    history::{Class, FinalValue, PathsChecked, ReplicaRead, TrafficChecked},
+    history::{Class, FinalValue, HarnessKind, PathsChecked, ReplicaRead, TrafficChecked},
 };
 use serde::Serialize;
 
@@ -28,7 +28,7 @@ pub(crate) const TABLE_METRICS: [&str; 7] = [
 
 /// Says why a run has no recovery metrics.
 fn why_unmeasured(analysis: &RunAnalysis) -> &'static str {
-    match has_failed_fast(&analysis.history) {
+    match analysis.history.has_event(HarnessKind::FailedFast) {
         true => "not measured: the run was stopped at its first violation",
         false => "not measured: no traffic in a steady state",
     }

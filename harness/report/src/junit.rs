@@ -44,7 +44,11 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
 }
 
 fn run_case(analysis: &RunAnalysis) -> TestCase {
-    let reasons = format!("{}\n\nreproduce: {}", analysis.reasons.join("\n"), analysis.reproduce());
+    let reasons = format!(
+        "{}\n\nreproduce: {}",
+        analysis.reason_texts().join("\n"),
+        analysis.reproduce()
+    );
     let status = match analysis.verdict() {
         Verdict::Pass => TestCaseStatus::success(),
         Verdict::Fail => failure(&reasons),

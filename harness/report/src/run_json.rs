@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use firedrill_analysis::{
     checks::{DataLoss, Verdict},
     metrics::{FaultDistribution, LoadSummary, admin::OperationMetrics, recovery::Row},
-    verdict::{BudgetResult, RunAnalysis},
+    verdict::{BudgetResult, Cause, RunAnalysis},
     window::NodeResult,
 };
 use firedrill_core::base::{Exit, Nanos};
@@ -98,11 +98,14 @@ pub struct RunDocument<'a> {
     duration_ms: f64,
     /// All exit codes that apply, in order of precedence.
     exit_codes: Vec<u8>,
-    reasons: &'a [String],
+    /// Why the run did not pass, in order of precedence.
+    reasons: Vec<String>,
+    /// The kind of each of `reasons`.
+    causes: Vec<Cause>,
     /// Whether `reasons` names the host, so that a quieter one may give another verdict.
     blames_host: bool,
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    consequences: &'a [String],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    consequences: Vec<&'a str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<&'a str>,
     faults: Vec<FaultDocument<'a>>,
@@ -186,10 +189,11 @@ pub fn document(analysis: &RunAnalysis) -> RunDocument<'_> {
         run_id: &analysis.history.header.run_id,
         trace_id: format!("{:032x}", analysis.history.trace_ids.trace),
         duration_ms: ms(Some(analysis.history.ended)).unwrap_or_default(),
-        exit_codes: analysis.exits.iter().map(|e| e.code()).collect(),
-        reasons: &analysis.reasons,
-        blames_host: analysis.blames_host,
-        consequences: &analysis.consequences,
+        exit_codes: analysis.exits().iter().map(|e| e.code()).collect(),
+        reasons: analysis.reason_texts(),
+        causes: analysis.reasons.iter().map(|it| it.cause).collect(),
+        blames_host: analysis.blames_host(),
+        consequences: analysis.consequences.iter().map(|it| it.text.as_str()).collect(),
         warnings: analysis.warnings().collect(),
         faults: analysis
             .history

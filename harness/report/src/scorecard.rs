@@ -121,7 +121,7 @@ impl ScorecardRow {
                 Exit::Budget | Exit::Violation => OutageVerdict::Fail,
                 _ => OutageVerdict::Inconclusive,
             },
-            reason: analysis.reasons.first().cloned(),
+            reason: analysis.reasons.first().map(|it| it.text.clone()),
             run: Some(ScorecardRun {
                 dir,
                 description: analysis.history.plan().description.clone(),

@@ -114,7 +114,7 @@ fn budget_passes_fails_or_is_inconclusive() {
             BudgetVerdict::Fail,
         ]
     );
-    assert_eq!(analysis.exits, [Exit::Budget, Exit::Inconclusive]);
+    assert_eq!(analysis.exits(), [Exit::Budget, Exit::Inconclusive]);
     assert_eq!(
         analysis.verdict(),
         Verdict::Fail,
@@ -183,9 +183,9 @@ fn unconfirmed_recovery_fails_only_the_budgets_it_has_used_up() {
 #[test]
 fn budgets_are_inconclusive_without_steady_state() {
     let script = with_plan(script(), "/expect/recovery", json!(["send.time_to_recover < 500ms"]));
-    assert_eq!(analyze_script(&script).exits, [Exit::Budget]);
+    assert_eq!(analyze_script(&script).exits(), [Exit::Budget]);
     let analysis = with_event(&script, harness(HarnessKind::NotSteady));
-    assert_eq!(analysis.exits, [Exit::Inconclusive]);
+    assert_eq!(analysis.exits(), [Exit::Inconclusive]);
     assert!(analysis.budgets[0].why.contains("never reached"), "{analysis:?}");
 }
 
@@ -332,7 +332,7 @@ fn saturated_host_is_named_when_a_run_fails() {
             }
         });
         let is_named = summary(&analysis, false).contains("host was saturated");
-        assert_eq!(analysis.blames_host, is_named);
+        assert_eq!(analysis.blames_host(), is_named);
         (analysis.exit(), is_named)
     };
     assert_eq!(run("send.time_to_recover < 500ms", 0.02), (Exit::Budget, true));
@@ -425,7 +425,7 @@ fn harness_problem_does_not_hide_a_violation() {
     each(&mut events, delivered_mut).next().unwrap().hash ^= 1;
     events.push(harness(HarnessKind::Stalled));
     let analysis = analyze_events(script().header(), events, Some("cut off"));
-    assert_eq!(analysis.exits, [Exit::Violation, Exit::Inconclusive]);
+    assert_eq!(analysis.exits(), [Exit::Violation, Exit::Inconclusive]);
     assert!(analysis.reasons[0].contains("corrupted"), "{:?}", analysis.reasons);
 }
 
@@ -815,7 +815,7 @@ fn series_totals_match_the_history() {
         .sum();
     let systems = analysis.history.systems.values();
     let sends = systems
-        .flat_map(|s| s.operations())
+        .flat_map(|s| s.writes())
         .filter(|o| o.class == firedrill_core::history::Class::Send);
     assert_eq!(offered, sends.count() as u64);
     let log = output(&analysis, "latency.hlog");
@@ -1041,8 +1041,8 @@ fn checker_that_this_program_lacks_is_inconclusive() {
 fn failed_driver_leaves_the_system_unmeasured() {
     let script = with_plan(script(), "/expect/slo", json!(["send.success >= 10%"]));
     let analysis = with_event(&script, harness(HarnessKind::DriverFailed));
-    assert_eq!(analysis.exits, [Exit::Inconclusive]);
-    assert_eq!(analysis.reasons, ["stalled for 3000 ms"]);
+    assert_eq!(analysis.exits(), [Exit::Inconclusive]);
+    assert_eq!(analysis.reason_texts(), ["stalled for 3000 ms"]);
     assert_eq!(analysis.rows().count(), 0);
     assert!(analysis.findings.iter().all(|it| it.verdict != Verdict::Pass));
     assert!(analysis.budgets.iter().all(|it| it.verdict == BudgetVerdict::Unknown));

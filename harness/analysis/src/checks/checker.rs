@@ -91,7 +91,8 @@ impl From<Requirement> for Policy {
 
 /// The incremental part of a [`Checker`]. It gets each input of one system, with the history so far. Keep its state per
 /// device or log: [`SystemView::item`] and [`SystemView::arrivals_of`] look up earlier writes. The history's phases,
-/// faults and migrations are certain to be current only at an unexpected process exit, after a restore, and at the end.
+/// faults and migrations are certain to be current only with finished operations, at an unexpected process exit, after a
+/// restore, and at the end.
 pub struct Monitor {
     pub(crate) observe: Box<ObserveBatch>,
     pub(crate) wants_attempts: bool,
@@ -136,7 +137,7 @@ pub trait Checker: Sync {
     }
     /// Evaluates what needs the finished history of one system, after the monitor. Must not panic on any history, and
     /// must run in O(n log n) time.
-    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator);
+    fn evaluate(&self, _history: &History, _system: &SystemView, _tally: &mut CheckAccumulator) {}
     /// Returns when the check runs, and when its violations stand. By default it runs if listed, and they always do.
     fn policy(&self) -> Policy {
         Policy::default()

@@ -938,10 +938,9 @@ proptest! {
         let script = Script { load_end: Nanos::from_millis(9000), gap: Duration::from_millis(60), ..script() };
         let mut events = script.events();
         apply_mutations(&mut events, &mutations);
-        let history = History::new(script.header(), events.clone());
-        let found = evaluate(script.header(), events, all());
+        let found = evaluate(script.header(), events.clone(), all());
         prop_assert_eq!(found.len(), all().len());
-        let rows = crate::metrics::recovery::rows(&history);
+        let rows = crate::metrics::recovery::tests::rows(script.header(), events);
         prop_assert!(rows.iter().all(|row| row.bound_ms.is_finite()));
     }
 }

@@ -1,10 +1,15 @@
-//! Totals of the load that a run offered.
+//! Totals of the load that a run offered. For example: 30,000 operations, of which 12 failed, sent with a p99 lag of 0.4 ms.
 
-use firedrill_core::history::Outcome;
+use std::collections::BTreeMap;
+
+use firedrill_core::{
+    base::{Nanos, millis},
+    history::{ErrorCode, Outcome},
+};
 
 use crate::{
     metrics::Quantiles,
-    window::{History, LogicalOp, SystemView},
+    window::{History, LogicalOp},
 };
 
 /// Counts of the offered operations by outcome, and the load generator's health.
@@ -49,37 +54,81 @@ impl LoadSummary {
     }
 }
 
-/// Returns the operations that count as load, which excludes setup, reconnects and checks.
-pub(crate) fn load_operations(history: &History) -> impl Iterator<Item = LogicalOp<'_>> {
-    history
-        .systems
-        .values()
-        .flat_map(SystemView::operations)
-        .filter(|o| o.class.is_load(o.session))
+/// Sums up the operations that count as load, which excludes setup, reconnects and checks.
+#[derive(Default)]
+pub(crate) struct LoadTally {
+    /// Only its counts of operations are filled.
+    pub(crate) counts: LoadSummary,
+    lags: Quantiles,
+    /// The operations that were sent later than `validity.lag_p99` allows.
+    late: u64,
+    /// The shed operations by their error. `None` stands for an error that is not the harness's own.
+    pub(crate) shed_by_error: BTreeMap<Option<ErrorCode>, u64>,
+    /// For each second that may still get further sends, the sends so far.
+    sent_by_second: BTreeMap<u64, u64>,
+    /// The most operations that were sent in one second.
+    pub(crate) peak_rate: u64,
 }
 
-/// Sums up the load of all systems.
-pub(crate) fn load_summary(history: &History) -> LoadSummary {
-    let mut load = LoadSummary {
-        processors: history.phases.processors().map(|it| (it * 1000.0).round() / 1000.0),
-        idle_processors: history.phases.idle_processors().map(|it| (it * 100.0).round() / 100.0),
-        ..LoadSummary::default()
-    };
-    let mut lags = Quantiles::default();
-    for operation in load_operations(history) {
-        load.offered += 1;
-        match operation.outcome {
-            Outcome::Ok => load.ok += 1,
-            Outcome::Failed => load.failed += 1,
-            Outcome::Unknown => load.unknown += 1,
-            Outcome::Shed => load.shed += 1,
+impl LoadTally {
+    /// Takes the next finished operations of one system.
+    pub(crate) fn add(&mut self, history: &History, operations: &[LogicalOp<'_>]) {
+        let (lag_max, second_of) = (history.plan().validity.lag_p99.get(), |at: Nanos| at.0 / 1_000_000_000);
+        for operation in operations.iter().filter(|it| it.class.is_load(it.session)) {
+            let lag = operation.sent.since(operation.intended);
+            self.counts.offered += 1;
+            self.late += u64::from(lag > lag_max);
+            match operation.outcome {
+                Outcome::Ok => self.counts.ok += 1,
+                Outcome::Failed => self.counts.failed += 1,
+                Outcome::Unknown => self.counts.unknown += 1,
+                Outcome::Shed => {
+                    self.counts.shed += 1;
+                    *self
+                        .shed_by_error
+                        .entry(operation.error.and_then(|it| ErrorCode::of(it)))
+                        .or_default() += 1;
+                    continue;
+                }
+            }
+            self.lags.add(lag);
+            let sent = self.sent_by_second.entry(second_of(operation.sent)).or_default();
+            *sent += 1;
+            self.peak_rate = self.peak_rate.max(*sent);
         }
-        if operation.outcome != Outcome::Shed {
-            lags.add(operation.sent.since(operation.intended));
+        let now = operations.last().map_or(0, |it| second_of(it.intended));
+        self.sent_by_second.retain(|second, _| *second >= now);
+    }
+
+    /// Adds the load of another system.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        let (own, theirs) = (&mut self.counts, &other.counts);
+        own.offered += theirs.offered;
+        own.ok += theirs.ok;
+        own.failed += theirs.failed;
+        own.unknown += theirs.unknown;
+        own.shed += theirs.shed;
+        self.lags.merge(&other.lags);
+        self.late += other.late;
+        self.peak_rate += other.peak_rate;
+        for (error, count) in &other.shed_by_error {
+            *self.shed_by_error.entry(*error).or_default() += count;
         }
     }
-    if let Some((_, p99)) = lags.percentile(99) {
-        load.lag_p99_ms = (firedrill_core::base::millis(p99) * 1000.0).round() / 1000.0;
+
+    /// Returns the share of the operations that were sent later than `validity.lag_p99` allows.
+    #[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
+    pub(crate) fn late_share(&self) -> f64 {
+        self.late as f64 / self.counts.offered.max(1) as f64
     }
-    load
+
+    pub(crate) fn summary(&self, history: &History) -> LoadSummary {
+        let lag_p99 = self.lags.clone().percentile(99).map_or(0.0, |(_, high)| millis(high));
+        LoadSummary {
+            lag_p99_ms: (lag_p99 * 1000.0).round() / 1000.0,
+            processors: history.phases.processors().map(|it| (it * 1000.0).round() / 1000.0),
+            idle_processors: history.phases.idle_processors().map(|it| (it * 100.0).round() / 100.0),
+            ..self.counts
+        }
+    }
 }

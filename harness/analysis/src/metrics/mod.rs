@@ -3,7 +3,8 @@
 //! A time is a [`Measurement`] with an error bound, such as `3.04 ± 0.05 s`.
 
 pub mod admin;
-pub(crate) mod latency_log;
+mod fold;
+mod latency_log;
 pub(crate) mod load;
 pub mod losses;
 mod measurement;
@@ -11,7 +12,10 @@ mod quantiles;
 pub mod recovery;
 pub(crate) mod repeated;
 pub mod series;
+pub(crate) mod service_levels;
 
+pub(crate) use fold::{Metrics, MetricsFold};
+pub use latency_log::LatencyLog;
 pub use load::LoadSummary;
 pub use measurement::Measurement;
 pub use quantiles::Quantiles;

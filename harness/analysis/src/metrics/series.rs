@@ -1,9 +1,9 @@
 //! Time series of a run in fixed-width buckets, used by the charts and series.csv.
+//!
+//! The width of a bucket depends on the length of the run, which is known only at its end. So buckets begin 100 ms wide, and
+//! ten are merged into one whenever there are too many. A run of 90 s ends with buckets of 200 ms, and one of an hour with 10 s.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
@@ -11,10 +11,10 @@ use firedrill_core::{
 };
 
 use crate::{
-    checks::{DeliveryIndex, lost_writes},
+    checks::{self, DeliveryIndex},
     metrics::{
         Quantiles,
-        latency_log::{self, Latencies},
+        latency_log::{Latencies, LatencyLog},
         losses::{Losses, Lost},
         recovery::sessions_series,
     },
@@ -25,8 +25,8 @@ use crate::{
 const BUCKETS_MAX: u64 = 600;
 /// Minimum bucket width.
 const BUCKET_MIN: Duration = Duration::from_millis(100);
-/// Later operations are counted in the last interval of the latency log.
-const SECONDS_MAX: u64 = 100_000;
+/// Up to this many buckets, the final width is 1, 2 or 5 times the current one.
+const OPEN_BUCKETS_MAX: u64 = 5 * BUCKETS_MAX;
 
 /// One bucket of one class.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -44,7 +44,7 @@ pub struct Bucket {
     /// Writes or deliveries scheduled in this bucket that are proven lost. Such a write also counts as a success.
     pub lost: u64,
     /// Median latency in milliseconds of the successful operations scheduled in this bucket, or `None` if there were
-    /// none.
+    /// none. With more than 256 operations, it may be up to 2 % too high.
     pub p50_ms: Option<f64>,
     /// p99 latency of the same operations, in milliseconds.
     pub p99_ms: Option<f64>,
@@ -65,183 +65,205 @@ pub struct Series {
     pub losses: Vec<Losses>,
 }
 
-/// The time series and the latency log of a run, which share one pass over its operations and deliveries.
-#[derive(Clone, Debug)]
-pub struct OverTime {
-    /// By system.
-    pub series: BTreeMap<String, Series>,
-    /// The contents of latency.hlog, or why it could not be written.
-    pub latency_log: Result<Vec<u8>, String>,
+/// A bucket of one class while the run goes on.
+#[derive(Clone, Default)]
+struct OpenBucket {
+    counts: Bucket,
+    latencies: Quantiles<6>,
+    /// How the number of pending deliveries changes in it.
+    pending: i64,
 }
 
-impl OverTime {
-    pub(crate) fn of(history: &History) -> Self {
-        let start = |system| {
-            let builder = SeriesBuilder::new(history, system);
-            (builder, system.operations().peekable(), system.deliveries().peekable())
-        };
-        let mut systems: Vec<_> = history.systems.values().map(start).collect();
-        let second_of = |at: Nanos| at.since(Nanos(0)).as_secs().min(SECONDS_MAX);
-        let mut next_second = |latencies: &mut Latencies| {
-            let next = systems.iter_mut().flat_map(|(_, operations, deliveries)| {
-                [
-                    operations.peek().map(|it| it.intended),
-                    deliveries.peek().map(|it| it.item.intended),
-                ]
-            });
-            let second = second_of(next.flatten().min()?);
-            for (builder, operations, deliveries) in &mut systems {
-                while let Some(it) = operations.next_if(|it| second_of(it.intended) <= second) {
-                    builder.add_operation(&it);
-                    if it.outcome == Outcome::Ok {
-                        latencies.record(it.class, it.latency());
-                    }
-                }
-                while let Some(it) = deliveries.next_if(|it| second_of(it.item.intended) <= second) {
-                    builder.add_delivery(&it);
-                    if let Some(shown) = it.delivered {
-                        latencies.record(Class::Deliver, shown.since(it.item.intended));
-                    }
-                }
-            }
-            Some(second)
-        };
-        let latency_log = latency_log::write(&mut next_second).map_err(|error| error.to_string());
-        // After an error in the log, the series still need the rest.
-        while next_second(&mut Latencies::default()).is_some() {}
-        let series = systems
-            .into_iter()
-            .map(|(it, ..)| (it.system.name.clone(), it.finish()));
-        Self {
-            series: series.collect(),
-            latency_log,
+impl OpenBucket {
+    fn merged(buckets: &[Self]) -> Self {
+        let mut sum = Self::default();
+        for other in buckets {
+            sum.counts.offered += other.counts.offered;
+            sum.counts.done_ok += other.counts.done_ok;
+            sum.counts.failed += other.counts.failed;
+            sum.counts.unknown += other.counts.unknown;
+            sum.counts.shed += other.counts.shed;
+            sum.latencies.merge(&other.latencies);
+            sum.pending += other.pending;
+        }
+        sum
+    }
+
+    fn finish(mut self) -> Bucket {
+        let [p50_ms, p99_ms] = [50, 99].map(|percent| self.latencies.percentile(percent).map(|(_, high)| millis(high)));
+        Bucket {
+            p50_ms,
+            p99_ms,
+            ..self.counts
         }
     }
 }
 
-/// Builds the time series of `system`.
-#[must_use]
-pub fn series(history: &History, system: &SystemView) -> Series {
-    let mut builder = SeriesBuilder::new(history, system);
-    system.operations().for_each(|it| builder.add_operation(&it));
-    system.deliveries().for_each(|it| builder.add_delivery(&it));
-    builder.finish()
-}
-
-/// The buckets of one class, which are filled in order.
+/// The operations of one class while the run goes on.
 struct ClassBuckets {
-    list: Vec<Bucket>,
-    current: usize,
-    /// Those of the current bucket.
-    latencies: Quantiles,
+    class: Class,
+    list: Vec<OpenBucket>,
+    latencies: Latencies,
 }
 
-impl ClassBuckets {
-    fn finish_bucket(&mut self) {
-        let (bucket, mut latencies) = (&mut self.list[self.current], std::mem::take(&mut self.latencies));
-        let mut percentile = |percent| latencies.percentile(percent).map(|(_, high)| millis(high));
-        (bucket.p50_ms, bucket.p99_ms) = (percentile(50), percentile(99));
+/// Builds a [`Series`] from the finished operations and deliveries of one system.
+pub(super) struct SeriesBuilder {
+    /// The width of a bucket in nanoseconds.
+    width: u64,
+    classes: Vec<ClassBuckets>,
+}
+
+impl Default for SeriesBuilder {
+    fn default() -> Self {
+        Self {
+            width: Nanos::from_duration(BUCKET_MIN).0,
+            classes: Vec::new(),
+        }
     }
 }
 
-/// Builds a [`Series`] from operations and deliveries, each in the order of their scheduled times.
-struct SeriesBuilder<'a> {
-    system: &'a SystemView,
-    index: DeliveryIndex<'a>,
-    width: Duration,
-    classes: BTreeMap<Class, ClassBuckets>,
-    /// How the number of pending deliveries changes in each bucket.
-    pending: Vec<i64>,
-    lost_operations: BTreeSet<u64>,
-    lost_deliveries: Vec<Lost<'a>>,
-}
-
-impl<'a> SeriesBuilder<'a> {
-    fn new(history: &'a History, system: &'a SystemView) -> Self {
-        let width = width(history);
-        Self {
-            system,
-            index: DeliveryIndex::of(history, system),
-            width,
-            classes: BTreeMap::new(),
-            pending: vec![0; bucket_of(history.ended, width) + 1],
-            lost_operations: lost_writes(system).map(|item| item.operation).collect(),
-            lost_deliveries: Vec::new(),
+impl SeriesBuilder {
+    pub(super) fn add_operations(&mut self, history: &History, operations: &[LogicalOp<'_>]) {
+        self.make_room(history);
+        for it in operations {
+            self.record(history, it.class, it.intended, (it.done, it.outcome));
         }
     }
 
-    fn bucket(&self, at: Nanos) -> usize {
-        bucket_of(at, self.width).min(self.pending.len() - 1)
-    }
-
-    fn add_operation(&mut self, it: &LogicalOp<'_>) {
-        let is_lost = self.lost_operations.contains(&it.id);
-        self.record(it.class, it.intended, (it.done, it.outcome), is_lost);
-    }
-
-    fn add_delivery(&mut self, it: &Delivery<'a>) {
-        let is_lost = it.delivered.is_none() && it.is_due() && self.index.status(*it).is_missing();
-        self.lost_deliveries.extend(is_lost.then(|| Lost::of(it.item)));
-        self.record(Class::Deliver, it.item.intended, outcome_of(it), is_lost);
-        if let Some(acked) = it
-            .item
-            .acked
-            .filter(|acked| it.delivered.is_none_or(|shown| shown > *acked))
-        {
-            let (from, to) = (self.bucket(acked), it.delivered.map(|shown| self.bucket(shown)));
-            self.pending[from] += 1;
-            if let Some(to) = to {
-                self.pending[to] -= 1;
+    pub(super) fn add_deliveries(&mut self, history: &History, deliveries: &[Delivery<'_>]) {
+        self.make_room(history);
+        for it in deliveries {
+            let class = self.record(history, Class::Deliver, it.item.intended, outcome_of(it));
+            if let Some(acked) = it
+                .item
+                .acked
+                .filter(|acked| it.delivered.is_none_or(|shown| shown > *acked))
+            {
+                self.bucket(history, class, acked).pending += 1;
+                if let Some(shown) = it.delivered {
+                    self.bucket(history, class, shown).pending -= 1;
+                }
             }
         }
     }
 
-    fn record(&mut self, class: Class, intended: Nanos, (done, outcome): (Nanos, Outcome), is_lost: bool) {
-        let (scheduled, completed) = (self.bucket(intended), self.bucket(done));
-        let buckets = self.classes.entry(class).or_insert_with(|| ClassBuckets {
-            list: vec![Bucket::default(); self.pending.len()],
-            current: scheduled,
-            latencies: Quantiles::default(),
-        });
-        if scheduled != buckets.current {
-            buckets.finish_bucket();
-            buckets.current = scheduled;
+    fn make_room(&mut self, history: &History) {
+        while history.ended.0 > self.width.saturating_mul(OPEN_BUCKETS_MAX) {
+            self.widen(10);
         }
-        let bucket = &mut buckets.list[scheduled];
-        bucket.offered += 1;
-        bucket.lost += u64::from(is_lost);
+    }
+
+    fn widen(&mut self, factor: u64) {
+        self.width *= factor;
+        for class in &mut self.classes {
+            let chunks = class.list.chunks(usize::try_from(factor).unwrap_or(usize::MAX));
+            class.list = chunks.map(OpenBucket::merged).collect();
+        }
+    }
+
+    #[inline]
+    fn bucket(&mut self, history: &History, class: usize, at: Nanos) -> &mut OpenBucket {
+        let (index, list) = (
+            usize::try_from(at.min(history.ended).0 / self.width).unwrap_or(0),
+            &mut self.classes[class].list,
+        );
+        if list.len() <= index {
+            list.resize_with(index + 1, OpenBucket::default);
+        }
+        &mut list[index]
+    }
+
+    /// Counts an operation, and returns the index of its class.
+    fn record(&mut self, history: &History, class: Class, intended: Nanos, (done, outcome): (Nanos, Outcome)) -> usize {
+        let class = self
+            .classes
+            .iter()
+            .position(|it| it.class.is(class))
+            .unwrap_or_else(|| {
+                self.classes.push(ClassBuckets {
+                    class,
+                    list: Vec::new(),
+                    latencies: Latencies::default(),
+                });
+                self.classes.len() - 1
+            });
+        let bucket = self.bucket(history, class, intended);
+        bucket.counts.offered += 1;
         match outcome {
             Outcome::Ok => {
-                buckets.latencies.add(done.since(intended));
-                buckets.list[completed].done_ok += 1;
+                bucket.latencies.add(done.since(intended));
+                self.bucket(history, class, done).counts.done_ok += 1;
+                self.classes[class].latencies.add(intended, done.since(intended));
             }
-            _ if is_lost => {}
-            Outcome::Failed => bucket.failed += 1,
-            Outcome::Unknown => bucket.unknown += 1,
-            Outcome::Shed => bucket.shed += 1,
+            Outcome::Failed => bucket.counts.failed += 1,
+            Outcome::Unknown => bucket.counts.unknown += 1,
+            Outcome::Shed => bucket.counts.shed += 1,
         }
+        class
     }
 
-    fn finish(mut self) -> Series {
-        let system = self.system;
-        let acknowledged = system.items().filter(|item| item.acked.is_some());
-        let due = system.deliveries().filter(Delivery::is_due).map(|it| it.item);
-        let losses = [
-            Losses::of("writes", lost_writes(system).map(Lost::of).collect(), acknowledged),
-            Losses::of("deliveries", self.lost_deliveries, due),
-        ];
-        let sessions = sessions_series(system, &|_| true).into_iter();
-        let pending = self.pending.iter().scan(0, |pending, change| {
+    /// Returns the series of a system of a finished history, and adds its latencies to `log`.
+    pub(super) fn finish(mut self, history: &History, system: &SystemView, log: &mut LatencyLog) -> Series {
+        let width = width(history);
+        self.widen((Nanos::from_duration(width).0 / self.width).max(1));
+        let length = bucket_of(history.ended, width) + 1;
+        let (mut classes, mut pending) = (BTreeMap::new(), vec![0; length]);
+        for ClassBuckets {
+            class,
+            mut list,
+            latencies,
+        } in self.classes
+        {
+            list.resize_with(length, OpenBucket::default);
+            pending
+                .iter_mut()
+                .zip(&list)
+                .for_each(|(sum, bucket)| *sum += bucket.pending);
+            classes.insert(class, Vec::from_iter(list.into_iter().map(OpenBucket::finish)));
+            log.add(class, latencies);
+        }
+        let pending = pending.into_iter().scan(0, |pending, change| {
             *pending += change;
             Some(u64::try_from(*pending).unwrap_or(0))
         });
-        self.classes.values_mut().for_each(ClassBuckets::finish_bucket);
-        Series {
-            losses: losses.into_iter().flatten().collect(),
-            width: self.width,
-            classes: self.classes.into_iter().map(|(class, it)| (class, it.list)).collect(),
-            sessions: at_ends(sessions.map(|(at, n)| (at, n as u64)), self.width, self.pending.len()),
+        let sessions = sessions_series(system, &|_| true).into_iter();
+        let mut series = Series {
+            width,
+            classes,
+            sessions: at_ends(sessions.map(|(at, n)| (at, n as u64)), width, length),
             pending: pending.collect(),
+            losses: Vec::new(),
+        };
+        series.add_losses(history, system);
+        series
+    }
+}
+
+impl Series {
+    /// Adds the writes and deliveries that the end of the run has proven lost.
+    fn add_losses(&mut self, history: &History, system: &SystemView) {
+        let index = DeliveryIndex::of(history, system);
+        let deliveries = system.missing_deliveries().filter(|it| index.status(*it).is_missing());
+        let (mut lost_writes, mut lost_deliveries) = (Vec::new(), Vec::new());
+        for item in checks::lost_writes(system) {
+            self.count_as_lost(item.class, item.intended, item.outcome);
+            lost_writes.push(Lost::of(item));
+        }
+        for delivery in deliveries {
+            self.count_as_lost(Class::Deliver, delivery.item.intended, outcome_of(&delivery).1);
+            lost_deliveries.push(Lost::of(delivery.item));
+        }
+        let acknowledged = system.items().filter(|item| item.acked.is_some());
+        let due = system.deliveries().filter(Delivery::is_due).map(|it| it.item);
+        self.losses.extend(Losses::of("writes", lost_writes, acknowledged));
+        self.losses.extend(Losses::of("deliveries", lost_deliveries, due));
+    }
+
+    fn count_as_lost(&mut self, class: Class, intended: Nanos, counted_as: Outcome) {
+        let index = bucket_of(intended, self.width);
+        if let Some(bucket) = self.classes.get_mut(&class).and_then(|list| list.get_mut(index)) {
+            bucket.lost += 1;
+            bucket.unknown = bucket.unknown.saturating_sub(u64::from(counted_as == Outcome::Unknown));
         }
     }
 }
@@ -250,7 +272,7 @@ fn outcome_of(delivery: &Delivery<'_>) -> (Nanos, Outcome) {
     use crate::window::CommitStatus;
     match (delivery.delivered, delivery.item.commit_status) {
         (Some(shown), _) => (shown, Outcome::Ok),
-        _ if delivery.item.shed => (delivery.item.finished, Outcome::Shed),
+        _ if delivery.item.outcome == Outcome::Shed => (delivery.item.finished, Outcome::Shed),
         (None, CommitStatus::Failed) => (delivery.item.finished, Outcome::Failed),
         (None, CommitStatus::Indeterminate | CommitStatus::Committed) => (delivery.item.finished, Outcome::Unknown),
     }

@@ -4,7 +4,6 @@
 mod selector_tests;
 
 use std::{
-    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     time::Duration,
@@ -16,16 +15,17 @@ use firedrill_core::{
         expr::{EVERY_FAULT, Expr, Op, Scope, Unit},
         millis,
     },
-    history::{Class, FaultWindow, OVERLOADED_ERROR, Phase, SessionChange},
+    history::{Class, FaultWindow, Phase, SessionChange},
 };
 use serde::Serialize;
 
 use crate::{
     checks::DataLoss,
     metrics::{
-        Measurement, Quantiles,
+        Measurement, Metrics,
         admin::OperationMetrics,
-        recovery::{ALL_CLIENTS, RUN, Sample, Sampler, SystemRecovery},
+        recovery::{ALL_CLIENTS, RUN, SystemRecovery},
+        service_levels::ServiceMetric,
     },
     window::{History, SystemView},
 };
@@ -76,27 +76,26 @@ impl BudgetResult {
     }
 }
 
-/// Evaluates every budget in the plan.
-pub(crate) fn evaluate_budgets(
-    history: &History,
-    recovery: &BTreeMap<String, SystemRecovery>,
-    admin_operations: &[OperationMetrics],
-) -> Vec<BudgetResult> {
-    let expect = &history.plan().expect;
-    let budgets = expect.recovery.iter().chain(&expect.slo).chain(&expect.operations);
-    let samplers = OnceCell::new();
-    budgets
-        .map(|expr| evaluate_budget(history, recovery, admin_operations, &samplers, expr))
-        .collect()
+/// What the budgets are compared with, apart from the recovery metrics.
+#[derive(Clone, Copy)]
+pub(super) struct Measured<'a> {
+    pub(super) history: &'a History,
+    pub(super) metrics: &'a Metrics,
+    pub(super) operations: &'a [OperationMetrics],
 }
 
-fn evaluate_budget<'a>(
-    history: &'a History,
+/// Evaluates every budget in the plan.
+pub(super) fn evaluate_budgets(
+    measured: Measured<'_>,
     recovery: &BTreeMap<String, SystemRecovery>,
-    admin_operations: &[OperationMetrics],
-    samplers: &OnceCell<BTreeMap<&'a str, Sampler<'a>>>,
-    expr: &Expr,
-) -> BudgetResult {
+) -> Vec<BudgetResult> {
+    let expect = &measured.history.plan().expect;
+    let budgets = expect.recovery.iter().chain(&expect.slo).chain(&expect.operations);
+    budgets.map(|expr| evaluate_budget(measured, recovery, expr)).collect()
+}
+
+fn evaluate_budget(measured: Measured<'_>, recovery: &BTreeMap<String, SystemRecovery>, expr: &Expr) -> BudgetResult {
+    let history = measured.history;
     let systems = recovery
         .iter()
         .filter(|(name, _)| expr.system().is_none_or(|wanted| wanted == *name));
@@ -131,38 +130,37 @@ fn evaluate_budget<'a>(
                 )
             })
             .collect(),
-        Scope::Service => {
-            let sampler = |it: &'a SystemView| (it.name.as_str(), Sampler::new(history, it));
-            let samplers = samplers.get_or_init(|| history.systems.values().map(sampler).collect());
-            let systems = systems.filter_map(|(name, _)| history.systems.get(name).zip(samplers.get(name.as_str())));
-            systems
-                .flat_map(|(system, sampler)| {
-                    std::iter::repeat(system.name.as_str()).zip(service_metrics(history, system, sampler, expr))
-                })
-                .collect()
-        }
+        Scope::Service => systems
+            .flat_map(|(name, _)| {
+                std::iter::repeat(name.as_str()).zip(service_metrics(measured, &history.systems[name], expr))
+            })
+            .collect(),
         Scope::Operation => {
             let is_selected = |it: &&OperationMetrics| {
                 expr.system().is_none_or(|wanted| wanted == it.system)
                     && (matches!(expr.fault(), RUN | EVERY_FAULT) || expr.fault() == it.id)
             };
-            admin_operations
+            measured
+                .operations
                 .iter()
                 .filter(is_selected)
                 .map(|it| (it.system.as_str(), operation_metric(it, expr)))
                 .collect()
         }
     };
-    let exceeded = measurements
+    let judge = |(system, measurement)| (system, measurement, evaluate(history, expr, measurement));
+    let judged = Vec::from_iter(measurements.into_iter().map(judge));
+    let exceeded = judged
         .iter()
-        .filter(|(_, measurement)| evaluate(history, expr, *measurement).0 == BudgetVerdict::Fail);
-    let exceeded_on = exceeded.map(|(system, _)| (*system).to_owned()).collect();
+        .filter(|(.., (verdict, _))| *verdict == BudgetVerdict::Fail);
+    let exceeded_on = exceeded.map(|(system, ..)| (*system).to_owned()).collect();
     // The verdict ranks first: a smaller value with a wider bound may be the one that does not pass.
-    let (actual, (verdict, why)) = measurements
+    let (_, actual, (verdict, why)) = judged
         .into_iter()
-        .map(|(_, measurement)| (measurement, evaluate(history, expr, measurement)))
-        .max_by(|(a, (first, _)), (b, (second, _))| first.cmp(second).then(rank(expr, a).total_cmp(&rank(expr, b))))
-        .unwrap_or_else(|| (Measurement::None, evaluate(history, expr, Measurement::None)));
+        .max_by(|(_, a, (first, _)), (_, b, (second, _))| {
+            first.cmp(second).then(rank(expr, a).total_cmp(&rank(expr, b)))
+        })
+        .unwrap_or_else(|| judge(("", Measurement::None)));
     BudgetResult {
         expr: expr.text.clone(),
         actual,
@@ -356,22 +354,18 @@ fn selected_windows(history: &History, expr: &Expr) -> Vec<Range<Nanos>> {
 }
 
 /// Returns a service-level metric in each selected interval; nothing if the system lacks the class or the clients.
-fn service_metrics(history: &History, system: &SystemView, sampler: &Sampler<'_>, expr: &Expr) -> Vec<Measurement> {
-    let group = expr.group();
-    let has_samples = |class: &Class| {
-        sampler
-            .samples(*class, &group, Nanos(0)..history.load_end())
-            .next()
-            .is_some()
-    };
-    let Some(class) = Class::named(&expr.class).filter(has_samples) else {
+fn service_metrics(measured: Measured<'_>, system: &SystemView, expr: &Expr) -> Vec<Measurement> {
+    let history = measured.history;
+    let Some((level, class)) = measured.metrics.service_levels[&system.name]
+        .of(expr)
+        .zip(Class::named(&expr.class))
+    else {
         return Vec::new();
     };
-    let measure = |window: Range<Nanos>| match expr.metric.name {
-        "lost" => lost(history, system, class),
-        "disconnects" => disconnects(history, system, &group, &window),
-        "refused_p99" => refused_p99(history, system, class, &group, &window),
-        _ => service_metric(sampler.samples(class, &group, window), expr),
+    let measure = |window: Range<Nanos>| match ServiceMetric::of(expr) {
+        Some(ServiceMetric::Lost) => lost(history, system, class),
+        Some(ServiceMetric::Disconnects) => disconnects(history, system, &expr.group(), &window),
+        _ => level.measure(window),
     };
     selected_windows(history, expr).into_iter().map(measure).collect()
 }
@@ -445,87 +439,5 @@ fn disconnects(history: &History, system: &SystemView, group: &str, window: &Ran
         value: count.into(),
         below: 0.0,
         above: possible.into(),
-    }
-}
-
-fn service_metric<'a>(samples: impl Iterator<Item = Sample<'a>>, expr: &Expr) -> Measurement {
-    let mut samples = samples.peekable();
-    if samples.peek().is_none() {
-        return Measurement::Unresolved;
-    }
-    match expr.metric.name {
-        "success" => {
-            let (ok, all) = samples.fold((0, 0), |(ok, all), it| (ok + usize::from(it.ok), all + 1));
-            ratio(ok, all)
-        }
-        "users_within_slo" => users_within_slo(samples),
-        "p50" => percentile(samples, 500),
-        "p90" => percentile(samples, 900),
-        "p99" => percentile(samples, 990),
-        "p999" => percentile(samples, 999),
-        _ => Measurement::Unresolved,
-    }
-}
-
-/// Returns the p99 latency of attempts rejected for overload while the load ran. Unresolved if there were none.
-fn refused_p99(
-    history: &History,
-    system: &SystemView,
-    class: Class,
-    group: &str,
-    window: &Range<Nanos>,
-) -> Measurement {
-    let in_group = |session: &u64| {
-        let labels = system.session_groups.get(session);
-        group == ALL_CLIENTS || labels.is_some_and(|labels| labels.contains(group))
-    };
-    let refused = system
-        .attempts_in(window.start..window.end.max(window.start))
-        .filter(|it| {
-            it.class == class
-                && it.error.as_deref() == Some(OVERLOADED_ERROR)
-                && it.done < history.load_end()
-                && in_group(&it.session)
-        });
-    let mut latencies = Quantiles::default();
-    refused.for_each(|it| latencies.add(it.done.since(it.sent)));
-    latencies.percentile(99).map_or(Measurement::Unresolved, |(low, high)| {
-        Measurement::interval(millis(high), millis(high.saturating_sub(low)), 0.0)
-    })
-}
-
-/// Returns the fraction of users with at least 99.9% successful operations. Probes are excluded.
-fn users_within_slo<'a>(samples: impl Iterator<Item = Sample<'a>>) -> Measurement {
-    let mut users: BTreeMap<u64, (usize, usize)> = BTreeMap::new();
-    for sample in samples.filter(|sample| !sample.probe) {
-        let (failed, all) = users.entry(sample.session).or_default();
-        *failed += usize::from(!sample.ok);
-        *all += 1;
-    }
-    if users.is_empty() {
-        return Measurement::Unresolved;
-    }
-    let served = users.values().filter(|(failed, all)| failed * 1000 <= *all).count();
-    ratio(served, users.len())
-}
-
-/// Returns `part / whole`, rounded down to millionths.
-#[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
-fn ratio(part: usize, whole: usize) -> Measurement {
-    Measurement::count((part as f64 / whole as f64 * 1e6).floor() / 1e6)
-}
-
-/// Returns the latency at the given quantile, in thousandths. Failed operations count as infinitely slow.
-fn percentile<'a>(samples: impl Iterator<Item = Sample<'a>>, per_mille: usize) -> Measurement {
-    let (mut all, mut latencies, mut without_lag) = (0_usize, Quantiles::default(), Quantiles::default());
-    for sample in samples.inspect(|_| all += 1).filter(|it| it.ok) {
-        latencies.add(sample.latency());
-        // The harness's lag is part of each latency, but not the system's doing.
-        without_lag.add(sample.latency().saturating_sub(sample.lag));
-    }
-    let rank = (all * per_mille).div_ceil(1000).max(1) - 1;
-    match latencies.at_rank(rank).zip(without_lag.at_rank(rank)) {
-        Some(((_, high), (low, _))) => Measurement::millis(millis(high), 0.0).including(millis(low)),
-        None => Measurement::Never,
     }
 }

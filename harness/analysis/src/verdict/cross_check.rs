@@ -4,15 +4,12 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
-    history::{
-        ClockError, DiskPowerLoss, DiskRecovery, NodeUnreachable, Outcome, Phase, PodRestart, ProcessChange,
-        Unreachable,
-    },
+    history::{DiskPowerLoss, DiskRecovery, NodeUnreachable, Outcome, Phase, PodRestart, ProcessChange, Unreachable},
 };
 
 use crate::{
     checks::{DataLoss, describe::timestamp},
-    window::{Attempt, History, SystemView},
+    window::{History, LogicalOp, Name, SystemView},
 };
 
 /// A node may serve this long before the harness notices that it has started or resumed.
@@ -28,41 +25,99 @@ struct Silence {
     during: Range<Nanos>,
 }
 
-/// Describes each node that answered requests while it was dead, frozen or cut off from clients.
-///
-/// Only `answered_by` counts. The node that the workload chose proves nothing, because a client may go elsewhere. A
-/// driver's answer without a node is impossible only while no node can answer.
-pub(crate) fn impossible_answers(history: &History, system: &SystemView) -> Vec<String> {
-    let silences = silences(history, system);
-    let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
-    let clock_error = Duration::from_nanos(clock_error.unwrap_or(0));
-    let mut found: BTreeMap<&str, (usize, (Nanos, &Silence))> = BTreeMap::new();
-    let nodes = driver_nodes(system);
-    let suspects = |answered_by: Option<&str>| match answered_by {
-        Some(node) => silences.get_key_value(node).map(|it| std::slice::from_ref(it.0)),
-        None => Some(&nodes[..]).filter(|all| !all.is_empty() && all.iter().all(|it| silences.contains_key(it))),
-    };
-    let mut answers = system.attempt_counts();
-    if !answers.any(|(it, _)| suspects(it.answered_by.as_deref()).is_some()) {
-        return Vec::new();
+/// When the nodes of one system cannot have answered.
+#[derive(Default)]
+struct Silences {
+    by_node: BTreeMap<String, Vec<Silence>>,
+    /// See [`driver_nodes`].
+    driver_nodes: Vec<String>,
+}
+
+impl Silences {
+    fn of(history: &History, system: &SystemView) -> Self {
+        Self {
+            by_node: silences(history, system),
+            driver_nodes: driver_nodes(system),
+        }
     }
-    let is_served = |it: &Attempt<'_>| it.outcome == Outcome::Ok && it.class.is_load(it.session);
-    for attempt in system.attempts().filter(is_served) {
-        let Some(suspects) = suspects(attempt.answered_by.as_deref()) else {
-            continue;
-        };
-        let (sent, done) = (attempt.sent.minus(clock_error), attempt.done.plus(clock_error));
-        let silence_of = |node: &&str| {
-            let mut silences = silences[*node].iter();
+
+    /// Returns the node that cannot have given `answer`, and why.
+    ///
+    /// Only `answered_by` counts. The node that the workload chose proves nothing, because a client may go elsewhere. A
+    /// driver's answer without a node is impossible only while no node can answer.
+    fn contradicting<'a>(&'a self, answer: &'a Answer, clock_error: Duration) -> Option<(&'a str, &'a Silence)> {
+        let (sent, done) = (answer.sent.minus(clock_error), answer.done.plus(clock_error));
+        let silence_of = |node: &str| {
+            let mut silences = self.by_node.get(node)?.iter();
             silences.find(|it| it.during.start < sent && done < it.during.end)
         };
-        if suspects.iter().all(|node| silence_of(node).is_some())
-            && let Some(silence) = silence_of(&suspects[0])
-        {
-            let node = if let [only] = suspects { only } else { "a node" };
-            let (count, first) = found.entry(node).or_insert((0, (done, silence)));
+        match (&answer.by, self.driver_nodes.as_slice()) {
+            (Some(node), _) => Some((node, silence_of(node)?)),
+            (None, [only]) => Some((only, silence_of(only)?)),
+            (None, all) if all.iter().all(|node| silence_of(node).is_some()) => {
+                Some(("a node", silence_of(all.first()?)?))
+            }
+            (None, _) => None,
+        }
+    }
+}
+
+/// A successful attempt of the load.
+struct Answer {
+    sent: Nanos,
+    done: Nanos,
+    by: Option<Name>,
+}
+
+/// The answers that seemed impossible when they were passed on. Later events can only shorten a silence, and so excuse them.
+#[derive(Default)]
+pub(super) struct SuspectAnswers(BTreeMap<String, SystemAnswers>);
+
+#[derive(Default)]
+struct SystemAnswers {
+    silences: Silences,
+    /// The [`History::revision`] that `silences` are from.
+    revision: u64,
+    suspects: Vec<Answer>,
+}
+
+impl SuspectAnswers {
+    /// Takes the next finished operations.
+    pub(super) fn add(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
+        let own = self.0.entry(system.name.clone()).or_default();
+        if std::mem::replace(&mut own.revision, history.revision) != history.revision {
+            own.silences = Silences::of(history, system);
+        }
+        if own.silences.by_node.is_empty() {
+            return;
+        }
+        let attempts = operations
+            .iter()
+            .filter(|it| it.class.is_load(it.session))
+            .flat_map(|it| system.attempts_of(it));
+        let answers = attempts.filter(|it| it.outcome == Outcome::Ok).map(|it| Answer {
+            sent: it.sent,
+            done: it.done,
+            by: it.answered_by.clone(),
+        });
+        own.suspects
+            .extend(answers.filter(|it| own.silences.contradicting(it, Duration::ZERO).is_some()));
+    }
+
+    /// Describes each node that answered requests while it was dead, frozen or cut off from clients.
+    pub(super) fn impossible(&self, history: &History, system: &SystemView) -> Vec<String> {
+        let suspects = self.0.get(&system.name).map_or(&[][..], |it| &it.suspects);
+        impossible_answers(system, &Silences::of(history, system), suspects)
+    }
+}
+
+fn impossible_answers(system: &SystemView, silences: &Silences, answers: &[Answer]) -> Vec<String> {
+    let mut found: BTreeMap<&str, (usize, (Nanos, &Silence))> = BTreeMap::new();
+    for answer in answers {
+        if let Some((node, silence)) = silences.contradicting(answer, system.clock_error) {
+            let (count, first) = found.entry(node).or_insert((0, (answer.done, silence)));
             *count += 1;
-            *first = std::cmp::min_by_key(*first, (done, silence), |it| it.0);
+            *first = std::cmp::min_by_key(*first, (answer.done, silence), |it| it.0);
         }
     }
     let describe = |(node, (count, (_, first))): (&str, (usize, (Nanos, &Silence)))| {
@@ -82,26 +137,30 @@ pub(crate) fn impossible_answers(history: &History, system: &SystemView) -> Vec<
 }
 
 /// Returns the nodes of a system with a driver, if the run started them and so knows them all.
-fn driver_nodes(system: &SystemView) -> Vec<&str> {
+fn driver_nodes(system: &SystemView) -> Vec<String> {
     let mut first_changes = BTreeMap::new();
     for process in system.processes.iter().filter(|_| system.guarantee.is_some()) {
         first_changes.entry(&*process.node).or_insert(&process.change);
     }
     let is_complete = first_changes.values().all(|it| **it == ProcessChange::Started);
-    first_changes.into_keys().filter(|_| is_complete).collect()
+    first_changes
+        .into_keys()
+        .filter(|_| is_complete)
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns the times in which each node cannot have answered.
-fn silences<'a>(history: &History, system: &'a SystemView) -> BTreeMap<&'a str, Vec<Silence>> {
+fn silences(history: &History, system: &SystemView) -> BTreeMap<String, Vec<Silence>> {
     let next_run = |node: &str, after: Nanos| {
         let mut later = system.processes.iter().filter(|it| it.node == node && it.at >= after);
         let next = later.find(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Continued));
         next.map(|it| it.at.minus(NOTICE_DELAY))
     };
-    let mut all: BTreeMap<&str, Vec<Silence>> = BTreeMap::new();
-    let mut add = |node: &'a str, why, from: Nanos, ends: &mut dyn Iterator<Item = Nanos>| {
+    let mut all: BTreeMap<String, Vec<Silence>> = BTreeMap::new();
+    let mut add = |node: &str, why, from: Nanos, ends: &mut dyn Iterator<Item = Nanos>| {
         let during = from..ends.fold(history.tear_down(), Nanos::min);
-        all.entry(node).or_default().push(Silence { why, during });
+        all.entry(node.to_owned()).or_default().push(Silence { why, during });
     };
     // A supervisor may replace a node that exits by itself long before the harness notices.
     let exits = system.processes.iter();

@@ -15,10 +15,10 @@ use firedrill_core::{
 
 use crate::{
     metrics::{
-        load::{LoadSummary, load_operations},
-        recovery::{ALL_CLIENTS, RUN, Sample, Sampler, SystemRecovery, analyze_recovery},
+        load::LoadSummary,
+        recovery::{ALL_CLIENTS, RUN, STRIDE, StoredSample, SystemRecovery},
     },
-    verdict::budget::{BudgetResult, BudgetVerdict, evaluate_budgets},
+    verdict::budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
     window::History,
 };
 
@@ -174,7 +174,7 @@ impl Overload {
     }
 
     /// Returns the longest time without a success during a selected fault, less what the host took of that very time.
-    fn outage_floor_ms(&self, history: &History, expr: &Expr) -> f64 {
+    fn outage_floor_ms(&self, Measured { history, metrics, .. }: Measured<'_>, expr: &Expr) -> f64 {
         let Some(class) = Class::named(&expr.class).filter(|_| OUTAGE_METRICS.contains(&expr.metric.name)) else {
             return 0.0;
         };
@@ -184,14 +184,14 @@ impl Overload {
             let faults = history.faults_affecting(system);
             let faults = faults.filter(|it| [RUN, EVERY_FAULT, &it.id].contains(&expr.fault()));
             let windows = faults.filter_map(|it| Some(it.effective?..it.heal_requested?));
-            let sampler = Sampler::new(history, system);
-            let mut samples = sampler
-                .samples(class, ALL_CLIENTS, Nanos(0)..history.load_end())
-                .peekable();
-            if samples.peek().is_none() {
+            let mut collected = metrics.samples[&system.name].collected.iter();
+            let Some(all) = collected.find(|it| it.class == class && it.group == ALL_CLIENTS) else {
                 continue;
-            }
-            for gap in longest_gaps(samples, windows.collect()) {
+            };
+            // A shorter gap may be one between the samples that were kept of a calm time.
+            let shortest = STRIDE + all.baseline.map_or(Duration::ZERO, |it| it.normal_latency());
+            let gaps = longest_gaps(&all.thinned.samples, windows.collect());
+            for gap in gaps.into_iter().filter(|gap| gap.end.since(gap.start) > shortest) {
                 let overlaps = |it: &&Interval| it.during.start < gap.end && gap.start < it.during.end;
                 let lost: f64 = self.intervals.iter().filter(overlaps).map(|it| it.lost_ms).sum();
                 floor = floor.max(millis(gap.end.since(gap.start)) - lost);
@@ -212,10 +212,10 @@ impl Overload {
     }
 
     /// Makes the exceeded budgets inconclusive that the host may have broken. Returns whether there were any.
-    pub(crate) fn excuse(&self, history: &mut History, budgets: &mut [BudgetResult]) -> bool {
+    pub(super) fn excuse(&self, measured: Measured<'_>, budgets: &mut [BudgetResult]) -> bool {
         let (mut relaxed, mut any) = (None, false);
         for (index, expr, budget) in exceeded(budgets) {
-            let floor = self.outage_floor_ms(history, &expr);
+            let floor = self.outage_floor_ms(measured, &expr);
             if floor > 0.0 && !expr.holds(floor) {
                 continue;
             }
@@ -227,7 +227,8 @@ impl Overload {
                     |low| expr.holds((low - self.length_ms()).max(0.0)),
                 );
             let mut is_slowness = || {
-                let relaxed = &relaxed.get_or_insert_with(|| self.relaxed_budgets(history))[index];
+                let relaxed =
+                    &relaxed.get_or_insert_with(|| evaluate_budgets(measured, &self.relaxed(measured)))[index];
                 relaxed.verdict != BudgetVerdict::Fail || self.explains(&expr, relaxed)
             };
             if self.explains(&expr, budget) || (may_be_slowness && is_slowness()) {
@@ -238,31 +239,15 @@ impl Overload {
         any
     }
 
-    /// Calls `analyze` with a history whose baselines allow for the host's delay of a single operation.
-    fn relaxed<T>(
-        &self,
-        history: &mut History,
-        analyze: impl FnOnce(&History, BTreeMap<String, SystemRecovery>) -> T,
-    ) -> T {
-        history.latency_margin = Duration::try_from_secs_f64(self.delay_ms(0.0) / 1e3).unwrap_or_default();
-        let systems = history.systems.iter();
-        let recovery = systems
-            .map(|(name, it)| (name.clone(), analyze_recovery(history, it)))
-            .collect();
-        let result = analyze(history, recovery);
-        history.latency_margin = Duration::ZERO;
-        result
-    }
-
-    fn relaxed_budgets(&self, history: &mut History) -> Vec<BudgetResult> {
-        self.relaxed(history, |history, recovery| {
-            evaluate_budgets(history, &recovery, &crate::metrics::admin::operations(history))
-        })
+    /// Returns the recovery metrics with baselines that allow for the host's delay of a single operation.
+    fn relaxed(&self, measured: Measured<'_>) -> BTreeMap<String, SystemRecovery> {
+        let margin = Duration::try_from_secs_f64(self.delay_ms(0.0) / 1e3).unwrap_or_default();
+        measured.metrics.recovery(measured.history, margin)
     }
 
     /// Widens the intervals of the recovery times by the outages that may only be the host's slowness.
-    pub(crate) fn widen(&self, history: &mut History, recovery: &mut BTreeMap<String, SystemRecovery>) {
-        let relaxed = self.relaxed(history, |_, recovery| recovery);
+    pub(super) fn widen(&self, measured: Measured<'_>, recovery: &mut BTreeMap<String, SystemRecovery>) {
+        let relaxed = self.relaxed(measured);
         // Both analyses have the same rows in the same order.
         for (own, relaxed) in recovery.values_mut().zip(relaxed.values()) {
             own.rows
@@ -274,7 +259,7 @@ impl Overload {
 }
 
 /// Returns the longest interval without a success in each window. `samples` must be sorted by `intended`.
-fn longest_gaps<'a>(samples: impl Iterator<Item = Sample<'a>>, mut windows: Vec<Range<Nanos>>) -> Vec<Range<Nanos>> {
+fn longest_gaps(samples: &[StoredSample], mut windows: Vec<Range<Nanos>>) -> Vec<Range<Nanos>> {
     windows.sort_by_key(|it| it.start);
     let end = windows.iter().map(|it| it.end).max().unwrap_or_default();
     let mut gaps = vec![Range::default(); windows.len()];
@@ -295,7 +280,7 @@ fn longest_gaps<'a>(samples: impl Iterator<Item = Sample<'a>>, mut windows: Vec<
         });
     };
     let mut successes = Reorder::default();
-    for sample in samples.take_while(|it| it.intended < end).filter(|it| it.ok) {
+    for sample in samples.iter().take_while(|it| it.intended < end).filter(|it| it.ok) {
         successes.push(sample.done);
         successes.release(|done| *done < sample.intended, &mut succeed);
     }
@@ -305,14 +290,13 @@ fn longest_gaps<'a>(samples: impl Iterator<Item = Sample<'a>>, mut windows: Vec<
 }
 
 /// Makes the budgets inconclusive that are exceeded by less than the generator lagged, if it lagged beyond its limit.
-pub(crate) fn excuse_lag(history: &History, load: &LoadSummary, budgets: &mut [BudgetResult]) {
-    let limit = millis(history.plan().validity.lag_p99.get());
+pub(super) fn excuse_lag(measured: Measured<'_>, load: &LoadSummary, budgets: &mut [BudgetResult]) {
+    let limit = millis(measured.history.plan().validity.lag_p99.get());
     for (_, expr, budget) in exceeded(budgets).filter(|_| load.lag_p99_ms > limit) {
-        // Late operations arrive in a burst, which the system may rightly refuse.
-        let late = load_operations(history).map(|it| f64::from(millis(it.sent.since(it.intended)) > limit));
         let margin = match expr.metric.unit {
             Unit::Millis => load.lag_p99_ms,
-            Unit::Ratio => mean(late).unwrap_or(0.0),
+            // Late operations arrive in a burst, which the system may rightly refuse.
+            Unit::Ratio => measured.metrics.load.late_share(),
             Unit::Count => 0.0,
         };
         if is_within(&expr, budget, margin) {

@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     metrics::{
         Measurement,
-        recovery::{ALL_CLIENTS, BLIP_MAX, Row},
+        recovery::{ALL_CLIENTS, BLIP_MAX, Row, SystemRecovery},
     },
-    verdict::RunAnalysis,
+    window::History,
 };
 
 /// The times that cover a fault's whole effect, and that the test APIs return.
@@ -61,12 +61,10 @@ impl RecoveryReported {
     }
 
     /// Describes the first metric whose final interval has nothing in common with the reported one.
-    fn contradiction(&self, analysis: &RunAnalysis) -> Option<String> {
-        let is_same = |row: &&Row| {
-            row.system == self.system && row.fault == self.fault && row.class == self.class && row.group == ALL_CLIENTS
-        };
-        let row = analysis.rows().find(is_same)?;
-        if !self.recovered || self.is_explained_by_the_test(analysis) {
+    fn contradiction(&self, history: &History, recovery: &SystemRecovery) -> Option<String> {
+        let is_same = |row: &&Row| row.fault == self.fault && row.class == self.class && row.group == ALL_CLIENTS;
+        let row = recovery.rows.iter().find(is_same)?;
+        if !self.recovered || self.is_explained_by_the_test(history, recovery) {
             return None;
         }
         METRICS.into_iter().find_map(|name| {
@@ -92,15 +90,14 @@ impl RecoveryReported {
 
     /// Returns whether the test went on to inject another fault or to abort the run, with no outage before that. The
     /// final metrics may include the effects of either.
-    fn is_explained_by_the_test(&self, analysis: &RunAnalysis) -> bool {
-        let history = &analysis.history;
+    fn is_explained_by_the_test(&self, history: &History, recovery: &SystemRecovery) -> bool {
         let faults = history.faults.iter().filter(|it| it.parent.is_none());
         let aborts = history.harness.iter().filter(|it| it.kind == HarnessKind::Interrupted);
         let actions = faults.filter_map(|it| it.requested).chain(aborts.map(|it| it.at));
         let Some(next) = actions.filter(|at| *at >= self.at).min() else {
             return false;
         };
-        let outages = Class::named(&self.class).and_then(|class| analysis.recovery[&self.system].downtime.get(&class));
+        let outages = Class::named(&self.class).and_then(|class| recovery.downtime.get(&class));
         // Operations that were in flight at `next` were scheduled a little before it.
         let mut earlier = outages.into_iter().flatten().filter(|it| it.from.plus(BLIP_MAX) < next);
         !earlier.any(|it| it.to.is_none_or(|to| to > self.at))
@@ -119,12 +116,13 @@ impl CustomEvent for RecoveryReported {
 
 register_payload!(RecoveryReported as CustomEvent, "recovery_reported");
 
-impl RunAnalysis {
-    /// Describes each result of a wait for recovery that the final metrics contradict. Any makes the run inconclusive.
-    #[must_use]
-    pub fn contradicted_recoveries(&self) -> Vec<String> {
-        let systems = self.history.systems.values();
-        let reported = systems.flat_map(|system| system.events::<RecoveryReported>());
-        reported.filter_map(|it| it.contradiction(self)).collect()
-    }
+/// Describes each result of a wait for recovery that the final metrics contradict.
+pub(super) fn contradictions(history: &History, recovery: &BTreeMap<String, SystemRecovery>) -> Vec<String> {
+    let reported = history
+        .systems
+        .values()
+        .flat_map(|system| system.events::<RecoveryReported>());
+    reported
+        .filter_map(|it| it.contradiction(history, recovery.get(&it.system)?))
+        .collect()
 }

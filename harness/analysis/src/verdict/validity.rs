@@ -6,18 +6,18 @@ use std::{collections::BTreeMap, time::Duration};
 use firedrill_core::{
     base::{Nanos, millis},
     history::{
-        Class, ErrorCode, FaultOutcome, FaultWindow, HarnessKind, NodeUnreachable, Observed, Outcome, Phase,
-        ProcessChange, Unreachable,
+        Class, ErrorCode, FaultOutcome, FaultWindow, HarnessKind, NodeUnreachable, Observed, Phase, ProcessChange,
+        Unreachable,
     },
 };
 
 use crate::{
     metrics::{
         Measurement,
-        load::{LoadSummary, load_operations},
+        load::{LoadSummary, LoadTally},
         recovery::SystemRecovery,
     },
-    verdict::cross_check,
+    verdict::cross_check::{self, SuspectAnswers},
     window::{History, SystemView},
 };
 
@@ -29,7 +29,7 @@ const AFTERMATH_HOLDS: u32 = 5;
 const RECOVERING_MAX: usize = 4;
 
 /// Describes each way in which the run differs from its plan, whatever the speed of the host.
-pub(crate) fn setup_problems(history: &History, torn: Option<&str>) -> Vec<String> {
+pub(super) fn setup_problems(history: &History, answers: &SuspectAnswers, torn: Option<&str>) -> Vec<String> {
     let mut problems = Vec::from_iter(torn.map(|torn| format!("the history is truncated: {torn}")));
     for event in &history.harness {
         if matches!(
@@ -42,7 +42,7 @@ pub(crate) fn setup_problems(history: &History, torn: Option<&str>) -> Vec<Strin
     for (name, system) in &history.systems {
         check_external_freeze(history, name, &mut problems);
         check_external_resume(history, name, &mut problems);
-        problems.extend(cross_check::impossible_answers(history, system));
+        problems.extend(answers.impossible(history, system));
         problems.extend(cross_check::missed_power_losses(history, system));
     }
     // The load is open loop, so a slow host does not reduce it.
@@ -54,7 +54,7 @@ pub(crate) fn setup_problems(history: &History, torn: Option<&str>) -> Vec<Strin
 pub(crate) fn timing_problems(
     history: &History,
     recovery: &BTreeMap<String, SystemRecovery>,
-    load: &LoadSummary,
+    load: &LoadTally,
 ) -> Vec<String> {
     let mut problems: Vec<String> = Vec::new();
     check_shedding(history, load, &mut problems);
@@ -69,7 +69,7 @@ pub(crate) fn timing_problems(
 /// Returns why the run's metrics are unreliable, if they are: a driver failed, a start or stop timed out,
 /// steady state was never reached, or the generator shed load. Exceeded budgets then become inconclusive; violated
 /// checks stand.
-pub(crate) fn why_metrics_invalid(history: &History, load: &LoadSummary) -> Option<String> {
+pub(crate) fn why_metrics_invalid(history: &History, load: &LoadTally) -> Option<String> {
     let mut problems = Vec::from_iter(driver_failure(history));
     problems.extend(timed_out(history));
     if history.has_event(HarnessKind::NotSteady) {
@@ -77,11 +77,8 @@ pub(crate) fn why_metrics_invalid(history: &History, load: &LoadSummary) -> Opti
     }
     check_shedding(history, load, &mut problems);
     // Metrics count these as failures, so that they cannot hide an outage. But they are not the system's.
-    let shed = load_operations(history).filter(|it| it.outcome == Outcome::Shed);
-    let shed = shed.take(usize::try_from(load.shed).unwrap_or(usize::MAX));
-    let codes = shed.filter_map(|it| ErrorCode::of(it.error?));
-    let own = codes.filter(|code| matches!(code, ErrorCode::BehindSchedule | ErrorCode::NoSocket));
-    if let count @ 1.. = own.count() {
+    let shed = |code| load.shed_by_error.get(&Some(code)).copied().unwrap_or(0);
+    if let count @ 1.. = shed(ErrorCode::BehindSchedule) + shed(ErrorCode::NoSocket) {
         problems.push(format!(
             "the generator shed {count} operations for lack of time or sockets"
         ));
@@ -121,34 +118,24 @@ pub(crate) fn excessive_lag(history: &History, load: &LoadSummary) -> Option<Str
     })
 }
 
-fn check_shedding(history: &History, load: &LoadSummary, problems: &mut Vec<String>) {
+fn check_shedding(history: &History, load: &LoadTally, problems: &mut Vec<String>) {
     let shed_max = history.plan().validity.shed_percent / 100.0;
     #[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
-    let shed = load.shed as f64 / load.offered.max(1) as f64;
+    let shed = load.counts.shed as f64 / load.counts.offered.max(1) as f64;
     if shed > shed_max {
         problems.push(format!(
             "the generator shed {:.2} % of the operations, the limit is {:.2} %{}",
             shed * 100.0,
             shed_max * 100.0,
-            shedding_cause(history).map_or_else(String::new, |cause| format!(": {cause}"))
+            shedding_cause(load).map_or_else(String::new, |cause| format!(": {cause}"))
         ));
     }
 }
 
 /// Describes the most frequent reason why operations were shed, with the remedy.
-fn shedding_cause(history: &History) -> Option<String> {
-    let (mut codes, mut sent_by_second) = (BTreeMap::<_, u64>::new(), BTreeMap::<_, u64>::new());
-    for operation in load_operations(history) {
-        if operation.outcome != Outcome::Shed {
-            *sent_by_second.entry(operation.sent.0 / 1_000_000_000).or_default() += 1;
-        } else {
-            *codes
-                .entry(operation.error.and_then(|it| ErrorCode::of(it)))
-                .or_default() += 1;
-        }
-    }
-    let peak = sent_by_second.into_values().max().unwrap_or(0);
-    match codes.into_iter().max_by_key(|(_, count)| *count)?.0? {
+fn shedding_cause(load: &LoadTally) -> Option<String> {
+    let peak = load.peak_rate;
+    match (*load.shed_by_error.iter().max_by_key(|(_, count)| **count)?.0)? {
         ErrorCode::BehindSchedule => Some(format!(
             "it was the bottleneck, and sent at most {peak} per second; lower the rate, or give it more processor time"
         )),
@@ -204,10 +191,12 @@ fn check_traffic(history: &History, problems: &mut Vec<String>) {
             }
             let systems = history.systems.values().filter(|s| s.name == load.system);
             let needed = history.plan().validity.min_operations;
-            let operations = systems.flat_map(|s| s.operations_in(from..to));
-            let operations = operations.filter(|o| classes.contains(&o.class));
-            let offered = operations.take(needed as usize).count();
-            if offered < needed as usize {
+            let counts = systems.flat_map(|s| s.count_operations(from..to));
+            let offered: u64 = counts
+                .filter(|((class, _), _)| classes.contains(class))
+                .map(|(_, it)| it.all)
+                .sum();
+            if offered < needed.into() {
                 let (name, remedy) = match phase {
                     Phase::Steady => ("steady", "lengthen that phase"),
                     _ => (

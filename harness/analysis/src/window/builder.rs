@@ -1,20 +1,29 @@
 //! Folds events into a [`History`] in one pass, during a run or from its file, and passes them on to an observer.
+//!
+//! Operations are passed on behind a [watermark](super::watermark), on the assumption that no event comes much too late. For
+//! example, a client may report an operation a minute after it has ended. [`HistoryBuilder::is_outdated`] then says so, and the
+//! events must be folded again with [`HistoryBuilder::holding`], which passes on nothing before the last event.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, sort_nearly_sorted},
     history::{
-        Event, FaultEvent, Header, ID_SET, MigrationChange, MigrationEvent, NodeStatus, Observed, Operation, Outcome,
-        Phase, PhaseEvent, Phases, ProcessChange, ReadBack, ReadItem, STATUS_DELAY_GAUGE, SessionChange, Subject,
-        TraceIds, fault_windows, migrations,
+        ClockError, DriverDelay, Event, FaultEvent, FaultOutcome, Header, ID_SET, LateAck, MigrationChange,
+        MigrationEvent, NodeStatus, NodeUnreachable, Observed, Operation, Outcome, Phase, PhaseEvent, Phases,
+        ProcessChange, ReadBack, ReadItem, STATUS_DELAY_GAUGE, SessionChange, Subject, TraceIds, fault_windows,
+        migrations,
     },
     plan::RecordedLoad,
 };
 
 use super::{
-    Entry, History, Input, SessionUpdate, Sighting, Source, StoredRead, SystemView, extension,
+    Entry, History, Input, SessionUpdate, Sighting, Source, StoredRead, SystemView,
+    counts::OperationCounts,
+    extension,
+    node_requests::{NodeRequests, Request},
     queue::{BATCH, Patience, Queue, Waiting},
+    watermark::{Limits, Watermarks},
 };
 
 /// Waiting events are passed on at multiples of this interval, in the events' own time.
@@ -23,8 +32,16 @@ const ROUND: Duration = Duration::from_millis(100);
 const REORDER: Duration = Duration::from_millis(500);
 /// How many samples are searched for an equal status.
 const SHARED_SAMPLES: usize = 16;
-/// Rows stay unpacked for this many rounds after their block's last change, so that checkers find them quickly.
-const IDLE_ROUNDS: u64 = 7;
+/// The watermarks move at this interval, in the events' own time.
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// Each pass derives the timeline from all faults so far, so the interval grows by itself for each this many faults.
+const FAULTS_PER_INTERVAL: usize = 100;
+/// The watermarks assume that an event is recorded at most this long after it has happened.
+const LATENESS_MAX: Duration = Duration::from_secs(3);
+/// Metrics must know this long in advance when the load ends, even with a short `settle.stable_for`.
+const LOOK_AHEAD_MIN: Duration = Duration::from_secs(2);
+/// A block of rows is packed if it is still needed this long after its last change, or else after it was passed on.
+const UNPACKED_MAX: Duration = Duration::from_secs(10);
 /// How much longer than the load's timeout a sighting waits for its write.
 const WRITE_GRACE: Duration = Duration::from_secs(10);
 const END: Nanos = Nanos(u64::MAX);
@@ -46,6 +63,14 @@ pub struct HistoryBuilder {
     has_restore: bool,
     next_round: Nanos,
     patience: Patience,
+    /// How far the watermark of operations stays behind `known_until`.
+    look_ahead: Duration,
+    /// When the watermarks move next. [`END`] if nothing is passed on before the last event.
+    next_pass: Nanos,
+    /// What was passed on relies on the events up to this time.
+    known_until: Nanos,
+    /// Whether an event has contradicted what was passed on.
+    is_outdated: bool,
 }
 
 /// What the observer has yet to see of one system.
@@ -55,6 +80,34 @@ struct Feed {
     /// How many status samples and process events it has seen.
     observed: usize,
     processes: usize,
+    watermarks: Watermarks,
+    counts: OperationCounts,
+    node_requests: NodeRequests,
+    /// Whether any operation has been forgotten.
+    has_forgotten: bool,
+    /// Whether a node has reported a placement map.
+    has_placement: bool,
+}
+
+impl Feed {
+    /// Passes on the operations and deliveries that are finished within `limits`.
+    fn pass_on(&mut self, history: &History, system: &SystemView, limits: Limits, observer: &mut Observer<'_>) {
+        self.watermarks.pass_operations(system, limits, |operations| {
+            operations.iter().for_each(|it| self.counts.add(history, it));
+            self.node_requests.add(history, system, operations);
+            observer(history, system, &[Input::Operations(operations)]);
+        });
+        self.watermarks
+            .pass_deliveries(system, limits, |it| observer(history, system, &[Input::Deliveries(it)]));
+    }
+
+    /// Returns whether a check or a metric goes back to the system's operations at the end. The chat service's checks and the
+    /// metrics of admin operations do.
+    fn needs_all_operations(&self, history: &History, system: &SystemView) -> bool {
+        !system.sessions.is_empty()
+            || self.has_placement
+            || history.migrations.iter().any(|it| it.system == system.name)
+    }
 }
 
 impl HistoryBuilder {
@@ -68,12 +121,17 @@ impl HistoryBuilder {
             first,
             retry: first.saturating_add(longest(|it| it.backoff_max_ms)),
         };
+        let look_ahead = longest(|it| it.timeout_ms)
+            .max(header.plan.settle.stable_for.get())
+            .max(LOOK_AHEAD_MIN);
         let planned = header.plan.systems.clone();
         let mut builder = Self {
             history: History {
                 trace_ids: TraceIds::of(&header),
                 header,
-                latency_margin: Duration::ZERO,
+                changes: Vec::new(),
+                revision: 1,
+                is_finished: false,
                 phases: Phases::default(),
                 faults: Vec::new(),
                 migrations: Vec::new(),
@@ -91,6 +149,10 @@ impl HistoryBuilder {
             has_restore: false,
             next_round: Nanos(0),
             patience,
+            look_ahead,
+            next_pass: Nanos(0),
+            known_until: Nanos(0),
+            is_outdated: false,
         };
         for planned in planned {
             let plan = builder.history.plan();
@@ -108,10 +170,19 @@ impl HistoryBuilder {
         builder
     }
 
+    /// Like [`HistoryBuilder::new`], but holds all operations until the last event, so that no event can come too late.
+    #[must_use]
+    pub fn holding(header: Header) -> Self {
+        Self {
+            next_pass: END,
+            ..Self::new(header)
+        }
+    }
+
     /// Builds a finished history from events in any order.
     pub fn fold(header: Header, mut events: Vec<Event>, observer: &mut Observer<'_>) -> History {
         events.sort_by_key(Event::at);
-        let mut builder = Self::new(header);
+        let mut builder = Self::holding(header);
         for event in events {
             builder.add(&event, observer);
         }
@@ -149,6 +220,7 @@ impl HistoryBuilder {
     pub fn add(&mut self, event: &Event, observer: &mut Observer<'_>) {
         let at = event.at();
         self.history.ended = self.history.ended.max(at);
+        self.is_outdated |= self.contradicts_what_was_passed_on(event);
         match event {
             Event::Op(event) => self.add_attempt(event, observer),
             Event::Delivered(event) => {
@@ -181,9 +253,15 @@ impl HistoryBuilder {
                 let (session, user, device, change) = (event.session, event.user, event.device, event.change.clone());
                 let known = system.add_device(user, device, session);
                 if matches!(change, SessionChange::Connected { .. }) {
+                    known.has_connected = true;
                     known.registered = Some(known.registered.map_or(at, |earlier| earlier.min(at)));
                 }
                 feed.queue.push(at, Waiting::Session(known.index, change.clone()));
+                system.first_seen.entry(session).or_insert(at);
+                system.holds_revision += u64::from(matches!(
+                    change,
+                    SessionChange::Paused | SessionChange::Resumed | SessionChange::Held | SessionChange::Released
+                ));
                 if !matches!(change, SessionChange::Current { .. }) {
                     system.sessions.push(SessionUpdate {
                         at,
@@ -198,6 +276,12 @@ impl HistoryBuilder {
             Event::Custom(event) => {
                 let (system, _) = self.system(event.system());
                 system.custom.push(event.clone());
+                system
+                    .driver_delays
+                    .extend(event.get::<DriverDelay>().map(|it| (it.at, it.round_trip())));
+                if let Some(clock) = event.get::<ClockError>() {
+                    system.clock_error = system.clock_error.max(Duration::from_nanos(clock.error_ns));
+                }
                 if let Some(read) = event.client_read() {
                     let (log, source) = (
                         system.names.intern(read.log).id(),
@@ -206,13 +290,29 @@ impl HistoryBuilder {
                     let entries = &mut read.items.iter().map(|found| (found, source));
                     self.add_sightings(event.system(), at, log, entries, observer);
                 }
+                self.history.revision += u64::from(event.get::<NodeUnreachable>().is_some());
             }
             Event::Observed(event) => {
-                let samples = &mut self.system(&event.system).0.observed;
-                samples.push(compact(event, samples));
+                let (system, feed) = self.system(&event.system);
+                system.observed.push(compact(event, &system.observed));
+                feed.has_placement |= event.status.as_ref().is_some_and(|it| it.placement.is_some());
             }
-            Event::Process(event) => self.system(&event.system).0.processes.push(event.clone()),
-            Event::HealthCheck(event) => self.system(&event.system).0.health_checks.push(event.clone()),
+            Event::Process(event) => {
+                self.system(&event.system).0.processes.push(event.clone());
+                self.history.revision += 1;
+            }
+            Event::HealthCheck(event) => {
+                let (system, feed) = self.system(&event.system);
+                system.health_checks.push(event.clone());
+                feed.node_requests.add_health_check(Request {
+                    sent: event.sent,
+                    health_check: true,
+                    done: event.done,
+                    node: system.names.intern(&event.node).id(),
+                    error: event.error.as_ref().map(|it| system.names.intern(it).id()),
+                    class: None,
+                });
+            }
             Event::Host(event) => self.history.host.push(event.clone()),
             Event::Harness(event) => {
                 for feed in &mut self.feeds {
@@ -236,6 +336,47 @@ impl HistoryBuilder {
         }
     }
 
+    /// Returns whether `event` comes too late for the observer, which has had a finished operation or delivery that it changes.
+    #[inline]
+    fn contradicts_what_was_passed_on(&mut self, event: &Event) -> bool {
+        let is_late = event.at() < self.known_until;
+        match event {
+            Event::Op(it) => {
+                it.intended < self.known_until && it.intended < self.system(&it.system).1.watermarks.operations()
+            }
+            Event::HealthCheck(it) => it.sent < self.system(&it.system).1.watermarks.operations(),
+            Event::Delivered(it) => {
+                is_late
+                    || it
+                        .item
+                        .is_some_and(|item| self.system(&it.system).1.watermarks.undelivered.contains(item))
+            }
+            Event::Session(_) | Event::Process(_) => is_late,
+            Event::Custom(it) => match it.get::<ClockError>() {
+                Some(clock) => {
+                    self.known_until > Nanos(0)
+                        && Duration::from_nanos(clock.error_ns) > self.system(&clock.system).0.clock_error
+                }
+                None => is_late && (it.get::<DriverDelay>().is_some() || it.get::<NodeUnreachable>().is_some()),
+            },
+            // Reads are compared entry by entry, and phases and faults when the timeline is derived.
+            _ => false,
+        }
+    }
+
+    /// Returns whether the events so far contradict what was passed on, or need operations that were forgotten.
+    pub fn is_outdated(&mut self) -> bool {
+        self.derive_timeline();
+        let history = &self.history;
+        self.is_outdated
+            || history.systems.values().zip(&self.feeds).any(|(system, feed)| {
+                let late_acks = system.events::<LateAck>().filter(|_| !system.devices.is_empty());
+                let mut acknowledged = late_acks.filter_map(|it| system.item(it.item));
+                (feed.has_forgotten && feed.needs_all_operations(history, system))
+                    || acknowledged.any(|item| item.intended < feed.watermarks.deliveries())
+            })
+    }
+
     fn add_attempt(&mut self, event: &Operation, observer: &mut Observer<'_>) {
         let (system, feed) = self.system(&event.system);
         match event.subject {
@@ -250,7 +391,14 @@ impl HistoryBuilder {
             }
             _ => {}
         }
+        // What was passed on of this session lacks its new group.
+        let first_seen = system
+            .add_groups(event)
+            .then(|| system.first_seen.get(&event.session))
+            .flatten();
+        let is_relabelled = first_seen.is_some_and(|at| *at < feed.watermarks.operations());
         let (row, previous) = system.add_attempt(event);
+        self.is_outdated |= is_relabelled;
         let system = &self.history.systems[&event.system];
         let write = system.item_of(&row);
         observer(
@@ -319,6 +467,9 @@ impl HistoryBuilder {
             }
         }
         pass_on(&mut ready, |it| Input::Sighting(it), &self.history, system, observer);
+        self.is_outdated |= news
+            .iter()
+            .any(|(item, _)| self.feeds[place].watermarks.undelivered.contains(*item));
         let first_reads = &mut self.system(name).0.evidence.first_reads;
         for (item, position) in news {
             let first = first_reads.entry((item, log)).or_insert((at, position));
@@ -332,11 +483,66 @@ impl HistoryBuilder {
         if now >= self.next_round {
             let round = Nanos(now.0 - now.0 % Nanos::from_duration(ROUND).0);
             self.next_round = round.plus(ROUND);
-            self.release(round.minus(REORDER), IDLE_ROUNDS, observer);
+            self.release(round.minus(REORDER), observer);
+            if now >= self.next_pass && self.next_pass != END {
+                self.move_watermarks(now, observer);
+            }
+            let unpacked = self
+                .look_ahead
+                .saturating_add(LATENESS_MAX + 2 * PASS_INTERVAL)
+                .min(UNPACKED_MAX);
+            self.pack_idle(Nanos::from_duration(unpacked).0 / Nanos::from_duration(ROUND).0);
         }
     }
 
-    fn release(&mut self, until: Nanos, idle_rounds: u64, observer: &mut Observer<'_>) {
+    fn pack_idle(&mut self, idle_rounds: u64) {
+        for system in self.history.systems.values_mut() {
+            system.operations.pack_idle(idle_rounds);
+            system.arrivals.rows.pack_idle(idle_rounds);
+        }
+    }
+
+    /// Passes on the operations and deliveries that are finished at `now`, and forgets the operations that nothing needs.
+    fn move_watermarks(&mut self, now: Nanos, observer: &mut Observer<'_>) {
+        self.derive_timeline();
+        let history = &self.history;
+        let intervals = u32::try_from(1 + history.faults.len() / FAULTS_PER_INTERVAL).unwrap_or(u32::MAX);
+        self.next_pass = now.plus(PASS_INTERVAL * intervals);
+        let Some(&(_, steady_end)) = history.phases.all().iter().find(|(phase, _)| *phase > Phase::Steady) else {
+            return;
+        };
+        // The confirmation of a fault or of a heal names an earlier time, at which it took effect.
+        let unconfirmed = history
+            .faults
+            .iter()
+            .filter(|it| it.bursts == 0)
+            .filter_map(|it| match it.outcome {
+                FaultOutcome::Indeterminate => it.requested,
+                _ => it
+                    .heal_requested
+                    .filter(|_| it.healed.is_none() && it.heal_failed.is_none()),
+            });
+        self.known_until = unconfirmed
+            .fold(now, Nanos::min)
+            .minus(LATENESS_MAX)
+            .max(self.known_until);
+        let limits = Limits {
+            scheduled_before: self.known_until.minus(self.look_ahead),
+            known_until: self.known_until,
+            steady_end,
+            retry_interval: self.patience.retry,
+        };
+        let mut may_forget = Vec::new();
+        for (system, feed) in history.systems.values().zip(&mut self.feeds) {
+            feed.pass_on(history, system, limits, observer);
+            may_forget.push(!feed.needs_all_operations(history, system));
+        }
+        for ((system, feed), may_forget) in self.history.systems.values_mut().zip(&mut self.feeds).zip(may_forget) {
+            feed.has_forgotten |= may_forget && system.operations.forget_before(feed.watermarks.operations());
+        }
+    }
+
+    fn release(&mut self, until: Nanos, observer: &mut Observer<'_>) {
         let mut has_exit = false;
         for (system, feed) in self.history.systems.values_mut().zip(&self.feeds) {
             sort_nearly_sorted(&mut system.observed[feed.observed..], |it| it.at);
@@ -364,10 +570,6 @@ impl HistoryBuilder {
             }
             feed.queue.release(system, until, self.patience, each);
         }
-        for system in self.history.systems.values_mut() {
-            system.operations.pack_idle(idle_rounds);
-            system.arrivals.rows.pack_idle(idle_rounds);
-        }
     }
 
     fn derive_timeline(&mut self) {
@@ -377,6 +579,22 @@ impl HistoryBuilder {
             self.history.phases = Phases::new(&self.phases);
             self.history.faults = fault_windows(&self.faults);
             self.history.migrations = migrations(&self.migrations);
+            self.history.revision += 1;
+            let of_faults = self
+                .history
+                .faults
+                .iter()
+                .flat_map(|it| [it.requested, it.effective, it.heal_requested, it.healed]);
+            let mut changes = Vec::from_iter(
+                of_faults
+                    .flatten()
+                    .chain(self.history.phases.all().iter().map(|(_, at)| *at)),
+            );
+            changes.sort_unstable();
+            changes.dedup();
+            let known = |changes: &[Nanos]| changes.partition_point(|at| *at < self.known_until);
+            let before = mem::replace(&mut self.history.changes, changes);
+            self.is_outdated |= before[..known(&before)] != self.history.changes[..known(&self.history.changes)];
         }
     }
 
@@ -398,19 +616,33 @@ impl HistoryBuilder {
         }
     }
 
-    /// Returns the history so far, as if the load had ended at `load_end`, or else with the last event. It has
-    /// everything that metrics need, but nothing that depends on the final reads.
-    pub fn so_far(&mut self, load_end: Option<Nanos>) -> &History {
+    /// Returns the history so far, as if the load had ended at `load_end`, or else with the last event. It has everything that
+    /// metrics need, but nothing that depends on the final reads.
+    ///
+    /// `observer` gets the operations and deliveries that are ahead of the watermarks, as if they were finished. They will be
+    /// passed on again when they are.
+    pub fn so_far(&mut self, load_end: Option<Nanos>, observer: &mut Observer<'_>) -> &History {
         self.derive_timeline();
         self.sort_lists();
-        if let Some(at) = load_end {
-            let drain = PhaseEvent::new(at, Phase::Drain);
-            // A phase that began after that time would otherwise replace the drain.
-            let earlier = self.phases.iter().filter(|it| it.at <= at).cloned();
-            self.history.phases = Phases::new(&Vec::from_iter(earlier.chain([drain])));
-            self.is_stale = true;
+        let load_end = load_end.unwrap_or(self.history.ended);
+        // A phase that began after that time would otherwise replace the drain.
+        let earlier = self.phases.iter().filter(|it| it.at <= load_end).cloned();
+        self.history.phases = Phases::new(&Vec::from_iter(
+            earlier.chain([PhaseEvent::new(load_end, Phase::Drain)]),
+        ));
+        self.is_stale = true;
+        self.history.revision += 1;
+        let history = &self.history;
+        for (system, feed) in history.systems.values().zip(&self.feeds) {
+            let mut watermarks = feed.watermarks.clone();
+            watermarks.pass_operations(system, Limits::END, |it| {
+                observer(history, system, &[Input::Operations(it)])
+            });
+            watermarks.pass_deliveries(system, Limits::END, |it| {
+                observer(history, system, &[Input::Deliveries(it)])
+            });
         }
-        &self.history
+        history
     }
 
     /// Passes on the remaining events, then the final reads, and returns the finished history.
@@ -420,7 +652,9 @@ impl HistoryBuilder {
         for system in self.history.systems.values_mut() {
             system.evidence.late_acks = system.find_late_acks();
         }
-        self.release(END, 0, observer);
+        self.release(END, observer);
+        self.history.is_finished = true;
+        self.history.revision += 1;
         self.sort_lists();
         for name in Vec::from_iter(self.history.systems.keys().cloned()) {
             replay_final_reads(&mut self.history, &name, observer);
@@ -428,6 +662,13 @@ impl HistoryBuilder {
         for system in self.history.systems.values_mut() {
             extension::all().iter().for_each(|it| it.finish(system));
             system.run_audit();
+        }
+        for (system, feed) in self.history.systems.values().zip(&mut self.feeds) {
+            feed.pass_on(&self.history, system, Limits::END, observer);
+            feed.node_requests.finish(&self.history, system);
+        }
+        for (system, feed) in self.history.systems.values_mut().zip(self.feeds) {
+            (system.counts, system.node_requests) = (feed.counts, feed.node_requests);
         }
         for system in self.history.systems.values() {
             observer(&self.history, system, &[Input::End]);

@@ -24,8 +24,10 @@ pub struct Device {
     pub user: u64,
     /// Its number within the account.
     pub device: u32,
-    /// Its session in the generator.
+    /// Its session in the generator. The members of a consumer group are one device, which has the session of the first.
     pub session: u64,
+    /// Whether it has opened a stream.
+    pub(super) has_connected: bool,
     /// When the service certainly knew the device: its first acknowledged log-in or open stream.
     pub registered: Option<Nanos>,
     /// The time and [`Arrival::ordinal`] of its latest message.
@@ -111,7 +113,6 @@ const FIRST: u64 = 2;
 pub(super) struct Arrivals {
     /// The item, the device, a count of that pair's arrivals, the three differences, the ordinal and flags.
     pub(super) rows: Table<8>,
-    pub(super) count: u64,
     /// The devices of each account, sorted: the number and the index.
     accounts: LookupMap<u64, SmallVec<[(u32, u32); 2]>>,
     /// The index of each stream, by device and log.
@@ -145,7 +146,9 @@ impl SystemView {
             place
         });
         let known = &mut self.devices[own[place].1 as usize];
-        known.session = session;
+        if !known.has_connected {
+            known.session = session;
+        }
         known
     }
 
@@ -192,7 +195,6 @@ impl SystemView {
             earlier: None,
         };
         self.last_arrival = self.last_arrival.max(event.at);
-        self.arrivals.count += 1;
         let mut is_first = !event.repeated_on_wire;
         if let Some(item) = event.item {
             let base = self.base(self.operations.write(item).as_ref());

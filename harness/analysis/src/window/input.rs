@@ -5,7 +5,7 @@ use firedrill_core::{
     history::{HarnessKind, Notification, Observed, Operation, ProcessEvent, SessionChange},
 };
 
-use super::{Device, Item, Name};
+use super::{Delivery, Device, Item, LogicalOp, Name};
 
 /// One step of a system's history. What devices experience comes in time order, and so do the samples and the process
 /// events. At equal times, session changes come first, and entries follow in the order of their sequence numbers.
@@ -20,6 +20,13 @@ pub enum Input<'a> {
         /// The number and the end of the operation's previous attempt.
         previous: Option<(u32, Nanos)>,
     },
+    /// These operations are finished. Each operation comes once, in the order of the scheduled times, and several seconds
+    /// after it was scheduled. The history's phases, faults and [`changes`](super::History::changes) are certain up to the end
+    /// of its last attempt, except that a fault that has not been healed yet looks as if it needed no heal.
+    Operations(&'a [LogicalOp<'a>]),
+    /// These deliveries have arrived or never will. Each comes once, in the order of the scheduled times, and after the
+    /// operation that sent its message.
+    Deliveries(&'a [Delivery<'a>]),
     /// A message was delivered or read. This waits for the last attempt of its write.
     Sighting(&'a Sighting<'a>),
     /// An entry of a final read. Those of one log are in order. These come last, and each has been a [`Input::Sighting`] before.

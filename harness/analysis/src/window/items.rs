@@ -44,6 +44,14 @@ pub struct LogicalOp<'a> {
     pub first_error: Option<Nanos>,
     /// When the last such attempt ended.
     pub last_error: Option<Nanos>,
+    /// When its last attempt so far ended.
+    pub(super) finished: Nanos,
+    /// Whether no further attempt follows.
+    pub(super) is_settled: bool,
+    /// The index of its first attempt's labels.
+    pub(super) labels: u32,
+    /// The index of its first attempt's subject, or `None` if that subject is an item or empty.
+    pub(super) subject: Option<u32>,
 }
 
 /// Whether a write took effect, as far as the history shows.
@@ -80,8 +88,10 @@ pub struct Item<'a> {
     pub shard: &'a Name,
     /// Whether the probe sent it.
     pub probe: bool,
-    /// Whether the generator never sent it.
-    pub shed: bool,
+    /// The class of the operation that wrote it.
+    pub class: Class,
+    /// The outcome of that operation. A write with an unknown outcome may have been acknowledged later.
+    pub outcome: Outcome,
     /// The scheduled send time.
     pub intended: Nanos,
     /// When its first attempt was sent.

@@ -2,23 +2,31 @@
 //!
 //! For example, two attempts of a send and the arrival of its message on a device are three events. Here they become one
 //! [`LogicalOp`], one [`Item`] and one [`Delivery`].
+//!
+//! [`HistoryBuilder`] keeps each operation in a window until it is finished, and then passes it on once, as an [`Input`].
+//! An operation that has nothing to check, such as an HTTP request, is then forgotten. Writes and their arrivals stay in packed
+//! tables, because the final read is compared with them.
 
 mod audit;
 mod builder;
 mod copies;
+mod counts;
 mod deliveries;
 mod extension;
 mod input;
 mod items;
 mod name;
+mod node_requests;
 mod nodes;
 mod operations;
 mod queue;
 mod reads;
+mod slices;
 mod table;
 #[cfg(test)]
 mod tests;
 mod view;
+mod watermark;
 
 pub use audit::Totals;
 pub use builder::{HistoryBuilder, Observer};
@@ -31,5 +39,8 @@ pub use name::Name;
 pub use nodes::{NodeResult, NodeState, RequestCounts, TrafficVerdicts, judge_traffic, node_results};
 pub use reads::{Found, StoredRead};
 pub use view::{History, SessionUpdate, SystemView};
+
+pub use counts::OperationCount;
+pub(crate) use slices::Slices;
 
 pub use crate::register_history_extension;

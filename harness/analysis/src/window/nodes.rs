@@ -1,23 +1,24 @@
 //! Results for each node of an external system, from the load's attempts and from health checks.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     time::Duration,
 };
 
 use firedrill_core::{
-    base::{Nanos, Reorder},
+    base::Nanos,
     history::{
         BrokenPath, Class, FailedTraffic, FaultWindow, PathKind, Phase, ReplicaRead, TrafficChecked, TrafficFailure,
     },
 };
 use serde::Serialize;
 
-use super::{History, SystemView};
+use super::{
+    History, SystemView,
+    node_requests::{FAILURES_MIN, Node, Progress, Request},
+};
 
-/// Fewer failures than this do not show that a node is broken.
-const FAILURES_MIN: usize = 3;
 /// The share of requests, or of time, in which a recovered node may fail beyond its baseline.
 const TOLERANCE: f64 = 0.05;
 /// Above this error rate in the baseline, consecutive failures can be chance.
@@ -79,18 +80,8 @@ pub struct NodeResult<'a> {
     pub still_down_at: Option<String>,
 }
 
-/// Ordered by send time, with attempts before health checks.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Request<'a> {
-    sent: Nanos,
-    health_check: bool,
-    done: Nanos,
-    node: &'a str,
-    error: Option<&'a str>,
-}
-
 impl RequestCounts {
-    fn add(&mut self, request: &Request<'_>) {
+    pub(super) fn add(&mut self, request: &Request) {
         self.sent += 1;
         self.errors += usize::from(request.error.is_some());
     }
@@ -115,7 +106,7 @@ impl RequestCounts {
 
 /// Returns the time covered by runs of consecutive failures. A failing node gets only health checks, so its share of
 /// failed requests understates its downtime.
-fn time_down(requests: &[Request<'_>]) -> Duration {
+fn time_down(requests: &[Request]) -> Duration {
     requests
         .split(|it| it.error.is_none())
         .filter(|run| run.len() >= FAILURES_MIN)
@@ -157,82 +148,36 @@ impl<'a> Calm<'a> {
     }
 }
 
-/// What the results need to know about one node's requests.
-#[derive(Default)]
-struct Node<'a> {
-    attempts: RequestCounts,
-    health_checks: RequestCounts,
-    baseline: RequestCounts,
-    /// The same without the health checks.
-    baseline_attempts: RequestCounts,
-    /// The requests of the final window.
-    last: VecDeque<Request<'a>>,
-    last_error: Option<&'a str>,
-    /// The consecutive failed health checks at the end, counted from the last heal.
-    failed_checks: usize,
-    /// The consecutive failures at the end of each [`Calm`], by its index.
-    failures_before: BTreeMap<usize, usize>,
+/// Returns the first fault before which the node's last requests failed, although no fault had been active for `stable_for`.
+fn still_down_at(node: &Node, calms: &[Calm<'_>]) -> Option<String> {
+    let down = calms.iter().filter(|calm| {
+        let before = node.before(calm.during.end);
+        before.and_then(Progress::failing_since) >= Some(calm.during.start)
+    });
+    down.min_by_key(|it| it.position).map(|it| it.fault.to_owned())
 }
 
-impl<'a> Node<'a> {
-    /// Takes the next request in the order of sending.
-    fn add(&mut self, request: Request<'a>, windows: Option<&Windows>, calms: &[Calm<'_>]) {
-        match request.health_check {
-            true => self.health_checks.add(&request),
-            false => self.attempts.add(&request),
-        }
-        self.last_error = request.error.or(self.last_error);
-        let index = calms.partition_point(|it| it.during.end <= request.sent);
-        // Requests in flight when the fault begins may fail because of it.
-        let is_within = |it: &Calm<'_>| it.during.start <= request.sent && request.done < it.during.end;
-        if calms.get(index).is_some_and(is_within) {
-            let failures = self.failures_before.entry(index).or_default();
-            *failures = request.error.map_or(0, |_| *failures + 1);
-        }
-        let Some(windows) = windows else { return };
-        // Failures before a node's first success are its start-up, not its normal error rate.
-        let has_started = self.baseline.sent > 0 || request.error.is_none();
-        if has_started && (windows.steady..windows.first_fault).contains(&request.sent) {
-            self.baseline.add(&request);
-            if !request.health_check {
-                self.baseline_attempts.add(&request);
-            }
-        }
-        if request.sent >= windows.last_heal {
-            if request.health_check {
-                self.failed_checks = request.error.map_or(0, |_| self.failed_checks + 1);
-            }
-            self.last.push_back(request);
-            // At a low rate the window reaches further back.
-            if self.last.len() > FAILURES_MIN && self.last[0].sent < windows.last_from {
-                self.last.pop_front();
-            }
-        }
-    }
-
-    /// Returns the first fault before which the node's last requests failed, although no fault had been active for
-    /// `stable_for`.
-    fn still_down_at(&self, calms: &[Calm<'_>]) -> Option<String> {
-        let down = self.failures_before.iter().filter(|it| *it.1 >= FAILURES_MIN);
-        let first = down.map(|(index, _)| &calms[*index]).min_by_key(|it| it.position);
-        first.map(|it| it.fault.to_owned())
-    }
+/// Returns how many of a node's health checks in a row had failed at the end, counted from `from`.
+fn failed_checks(system: &SystemView, node: &str, from: Nanos) -> usize {
+    let own = system
+        .health_checks
+        .iter()
+        .filter(|it| it.node == node && it.sent >= from);
+    let last_success = own.clone().filter(|it| it.error.is_none()).map(|it| it.sent).max();
+    own.filter(|it| Some(it.sent) > last_success).count()
 }
 
 /// The instants that bound the baseline and the final window.
 struct Windows {
-    steady: Nanos,
     first_fault: Nanos,
     last_heal: Nanos,
-    /// The start of the last `stable_for` of the load.
-    last_from: Nanos,
 }
 
 impl Windows {
     /// Returns `None` if the run ended early or a fault outlasted the load.
     fn of(history: &History, system: &SystemView) -> Option<Self> {
         let start = |phase| history.phases.start(phase);
-        let (steady, disturb, load_end) = (start(Phase::Steady)?, start(Phase::Disturb)?, start(Phase::Drain)?);
+        let (_, disturb, load_end) = (start(Phase::Steady)?, start(Phase::Disturb)?, start(Phase::Drain)?);
         let faults = || {
             history
                 .faults_affecting(system)
@@ -241,10 +186,8 @@ impl Windows {
         let heals: Vec<Nanos> = faults().map(FaultWindow::ended).collect::<Option<_>>()?;
         let last_heal = heals.into_iter().max().unwrap_or(disturb);
         (last_heal < load_end).then(|| Self {
-            steady,
             first_fault: faults().filter_map(|fault| fault.requested).min().unwrap_or(disturb),
             last_heal,
-            last_from: load_end.minus(history.stable_for()),
         })
     }
 }
@@ -257,13 +200,25 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     // Indexes into `results`.
     let (mut served_before, mut serving_now) = (Vec::new(), Vec::new());
     let calms = Calm::all(history, system);
-    for (node, mut requests) in requests_by_node(system, windows.as_ref(), &calms) {
-        let (baseline, mut at_end) = (requests.baseline, RequestCounts::default());
-        let last = requests.last.make_contiguous();
+    let (unused, unloaded) = (Node::default(), Progress::default());
+    let mut nodes = BTreeMap::from_iter(system.node_requests.nodes(system));
+    if !nodes.is_empty() {
+        for process in &system.processes {
+            nodes.entry(&process.node).or_insert(&unused);
+        }
+    }
+    for (node, requests) in nodes {
+        let undisturbed = windows
+            .as_ref()
+            .and_then(|it| requests.before(it.first_fault))
+            .unwrap_or(&unloaded);
+        let (baseline, mut at_end) = (undisturbed.baseline, RequestCounts::default());
+        let last_heal = windows.as_ref().map_or(Nanos(u64::MAX), |it| it.last_heal);
+        let last = &Vec::from_iter(requests.last.iter().copied().filter(|it| it.sent >= last_heal));
         last.iter().for_each(|it| at_end.add(it));
         let down = baseline.error_rate() <= CLEAN_RATE_MAX && time_down(last) > history.stable_for().mul_f64(TOLERANCE);
         // With sessions, a node may acknowledge many sends and deliver none. Only its health checks show that.
-        let down = down || (!system.sessions.is_empty() && requests.failed_checks >= FAILURES_MIN);
+        let down = down || (!system.sessions.is_empty() && failed_checks(system, node, last_heal) >= FAILURES_MIN);
         let state = match (baseline.any_ok(), at_end.worse_than(baseline) || down) {
             _ if windows.is_none() => NodeState::NotChecked,
             (_, false) if at_end.any_ok() => NodeState::Serving,
@@ -272,7 +227,7 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             (true, false) => NodeState::Unverified,
         };
         // A follower may pass its health checks, and refuse all of the load until it is promoted.
-        let was_follower = requests.baseline_attempts.sent > 0 && !requests.baseline_attempts.any_ok();
+        let was_follower = undisturbed.baseline_attempts.sent > 0 && !undisturbed.baseline_attempts.any_ok();
         let takes_load = last.iter().any(|it| !it.health_check && it.error.is_none());
         if baseline.any_ok() && !was_follower {
             served_before.push(results.len());
@@ -287,8 +242,8 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             attempts: requests.attempts,
             health_checks: requests.health_checks,
             at_end,
-            last_error: requests.last_error,
-            still_down_at: requests.still_down_at(&calms).filter(|_| baseline.any_ok()),
+            last_error: requests.last_error.map(|id| system.names.at(id).as_str()),
+            still_down_at: still_down_at(requests, &calms).filter(|_| baseline.any_ok()),
         });
     }
     if let [primary] = served_before[..] {
@@ -350,16 +305,13 @@ pub fn judge_traffic<'a>(history: &History, system: &'a SystemView) -> TrafficVe
         return verdicts;
     };
     let mut baselines = BTreeMap::<Class, BTreeMap<&str, RequestCounts>>::new();
-    let attempts = system.attempts().take_while(|it| it.intended < windows.first_fault);
-    for attempt in attempts.filter(|it| it.sent >= windows.steady && it.done < windows.first_fault) {
-        if let Some(node) = attempt.labels.node.as_deref() {
-            let counts = baselines
-                .entry(attempt.labels.class)
-                .or_default()
-                .entry(node)
-                .or_default();
-            counts.sent += 1;
-            counts.errors += usize::from(attempt.labels.error.is_some());
+    for (node, requests) in system.node_requests.nodes(system) {
+        for (class, counts) in requests
+            .before(windows.first_fault)
+            .into_iter()
+            .flat_map(|it| &it.by_class)
+        {
+            baselines.entry(*class).or_default().insert(node, *counts);
         }
     }
     let were_healthy = healthy_nodes(system, windows.first_fault);
@@ -437,50 +389,4 @@ impl History {
             .map(|(_, node, member)| (&**node, *member))
             .collect()
     }
-}
-
-fn requests_by_node<'a>(
-    system: &'a SystemView,
-    windows: Option<&Windows>,
-    calms: &[Calm<'_>],
-) -> BTreeMap<&'a str, Node<'a>> {
-    let mut nodes: BTreeMap<&str, Node<'_>> = BTreeMap::new();
-    let mut add = |it: Request<'a>| nodes.entry(it.node).or_default().add(it, windows, calms);
-    let checks = system.health_checks.iter().map(|it| Request {
-        sent: it.sent,
-        health_check: true,
-        done: it.done,
-        node: &it.node,
-        error: it.error.as_deref(),
-    });
-    let mut checks: Vec<_> = checks.collect();
-    checks.sort_unstable_by(|a, b| b.cmp(a));
-    let mut requests = Reorder::default();
-    let has_nodes = system.attempt_counts().any(|(labels, _)| labels.node.is_some());
-    for attempt in system.attempts().take_while(|_| has_nodes) {
-        let Some(node) = attempt.labels.node.as_deref() else {
-            continue;
-        };
-        requests.push(Request {
-            sent: attempt.sent,
-            health_check: false,
-            done: attempt.done,
-            node,
-            error: attempt.labels.error.as_deref(),
-        });
-        // No attempt is sent before its operation is scheduled.
-        let now = attempt.intended.min(attempt.sent);
-        while let Some(check) = checks.pop_if(|it| it.sent < now) {
-            requests.push(check);
-        }
-        requests.release(|it| it.sent < now, &mut add);
-    }
-    checks.into_iter().for_each(|it| requests.push(it));
-    requests.finish(add);
-    if !nodes.is_empty() {
-        for process in &system.processes {
-            nodes.entry(&process.node).or_default();
-        }
-    }
-    nodes
 }

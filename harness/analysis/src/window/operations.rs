@@ -11,7 +11,6 @@ use firedrill_core::{
     base::{LookupMap, Nanos},
     history::{CONSUMER, Class, Operation, Outcome, Subject},
 };
-use smallvec::SmallVec;
 
 use super::{
     Attempt, AttemptLabels, AttemptSubject, CommitStatus, Item, LogicalOp, Name, SystemView,
@@ -44,9 +43,9 @@ pub(super) struct Row {
     /// The labels of the first and of the deciding attempt.
     first: u32,
     deciding: u32,
-    /// That of the first attempt, if it is neither an item nor empty.
+    /// The subject of the first attempt. `None` if that subject is an item or empty.
     subject: Option<u32>,
-    intended: Nanos,
+    pub(super) intended: Nanos,
     sent: Nanos,
     decided_sent: Nanos,
     pub(super) done: Nanos,
@@ -197,12 +196,24 @@ impl Row {
 /// The labels of an attempt, with numbers for its class and names.
 type LabelKey = (u32, u32, [Option<u32>; 4], bool, bool, Outcome);
 
+/// What a block of rows holds.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    /// The earliest and the latest scheduled time.
+    earliest: Nanos,
+    latest: Nanos,
+    /// The id of any of its operations.
+    id: u64,
+    /// Whether any of its operations has a subject, such as a write, which a checker may look up later.
+    has_subjects: bool,
+}
+
 /// The operations of one system, and the values that they share.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Operations {
     rows: Table<COLUMNS>,
-    /// The earliest and the latest scheduled time in each block of `rows`.
-    spans: Vec<(Nanos, Nanos)>,
+    /// What each block of `rows` holds. `None` if the block was forgotten.
+    spans: Vec<Option<Span>>,
     /// The attempts of the operations that have several.
     retries: Table<7>,
     classes: Vec<Class>,
@@ -232,6 +243,22 @@ impl Operations {
         self.retries.pack_idle(idle_rounds);
     }
 
+    /// Forgets the operations without a subject that were scheduled before `until`, a block at a time. Returns whether
+    /// there were any.
+    pub(super) fn forget_before(&mut self, until: Nanos) -> bool {
+        let spans = self.spans.iter_mut();
+        let forgotten = spans.filter_map(|span| span.take_if(|it| !it.has_subjects && it.latest < until));
+        forgotten.fold(false, |_, span| {
+            self.rows.remove_block_of(span.id);
+            self.retries.remove_block_of(span.id);
+            true
+        })
+    }
+
+    pub(super) fn labels(&self, index: u32) -> &AttemptLabels {
+        &self.labels[index as usize].0
+    }
+
     /// Returns the row of the operation that wrote this item.
     #[inline]
     pub(super) fn write(&self, item: u64) -> Option<Row> {
@@ -248,15 +275,19 @@ impl Operations {
 
     #[inline]
     fn sort_key(&self, row: &Row) -> SortKey {
-        (row.intended, row.id, self.classes[row.class as usize])
+        SortKey {
+            intended: row.intended,
+            id: row.id,
+            class: self.classes[row.class as usize],
+        }
     }
 
     fn scan(&self, intended: Range<Nanos>) -> Scan<'_> {
         let last = (intended.end < ALWAYS.end).then_some(intended.end);
-        let overlaps =
-            |(_, span): &(usize, &(Nanos, Nanos))| span.1 >= intended.start && last.is_none_or(|end| span.0 < end);
-        let blocks = self.spans.iter().enumerate().filter(overlaps);
-        let mut blocks: Vec<_> = blocks.map(|(index, span)| (span.0, index)).collect();
+        let overlaps = |span: &Span| span.latest >= intended.start && last.is_none_or(|end| span.earliest < end);
+        let blocks = self.spans.iter().enumerate();
+        let mut blocks =
+            Vec::from_iter(blocks.filter_map(|(index, span)| Some((span.filter(overlaps)?.earliest, index))));
         blocks.sort_unstable_by(|a, b| b.cmp(a));
         Scan {
             operations: self,
@@ -279,27 +310,41 @@ struct Scan<'a> {
     blocks: Vec<(Nanos, usize)>,
     /// The remaining rows of each decoded block, the latest first.
     runs: Vec<Vec<Row>>,
-    /// The sort key of each run's next row, with the index of the run.
-    heads: BinaryHeap<Reverse<(SortKey, usize)>>,
+    heads: BinaryHeap<Reverse<Head>>,
 }
 
-type SortKey = (Nanos, u64, Class);
+/// The order of operations.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SortKey {
+    intended: Nanos,
+    id: u64,
+    class: Class,
+}
+
+/// The next row of one of [`Scan::runs`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Head {
+    key: SortKey,
+    run: usize,
+}
 
 impl Iterator for Scan<'_> {
     type Item = Row;
 
     #[inline]
     fn next(&mut self) -> Option<Row> {
-        let is_due = |heads: &BinaryHeap<Reverse<(SortKey, usize)>>, at| heads.peek().is_none_or(|it| it.0.0.0 >= at);
+        let next_time = |heads: &BinaryHeap<Reverse<Head>>| heads.peek().map(|Reverse(head)| head.key.intended);
+        let is_due = |heads: &_, earliest: Nanos| next_time(heads).is_none_or(|next| earliest <= next);
         while let Some((_, block)) = self.blocks.pop_if(|(earliest, _)| is_due(&self.heads, *earliest)) {
             self.load(block);
         }
-        let mut head = self.heads.peek_mut()?;
-        let run = &mut self.runs[head.0.1];
+        let mut top = self.heads.peek_mut()?;
+        let Reverse(head) = &mut *top;
+        let run = &mut self.runs[head.run];
         match run.as_slice() {
-            [.., next, _] => head.0.0 = self.operations.sort_key(next),
+            [.., next, _] => head.key = self.operations.sort_key(next),
             _ => {
-                PeekMut::pop(head);
+                PeekMut::pop(top);
                 return std::mem::take(run).pop();
             }
         }
@@ -319,8 +364,10 @@ impl Scan<'_> {
         });
         rows.sort_by_key(|row| Reverse(self.operations.sort_key(row)));
         if let Some(first) = rows.last() {
-            self.heads
-                .push(Reverse((self.operations.sort_key(first), self.runs.len())));
+            self.heads.push(Reverse(Head {
+                key: self.operations.sort_key(first),
+                run: self.runs.len(),
+            }));
             self.runs.push(rows);
         }
     }
@@ -361,11 +408,15 @@ impl SystemView {
             [row.sent, row.finished].map(|at| Duration::from_nanos(at.0.abs_diff(row.intended.0).saturating_add(1)));
         table.longest = table.longest.max(distances[0]).max(distances[1]);
         let block = table.rows.put(row.encode());
-        table
-            .spans
-            .resize(table.rows.blocks.len(), (row.intended, row.intended));
-        let span = &mut table.spans[block];
-        *span = (span.0.min(row.intended), span.1.max(row.intended));
+        table.spans.resize(table.rows.blocks.len(), None);
+        let span = table.spans[block].get_or_insert(Span {
+            earliest: row.intended,
+            latest: row.intended,
+            id: row.id,
+            has_subjects: false,
+        });
+        (span.earliest, span.latest) = (span.earliest.min(row.intended), span.latest.max(row.intended));
+        span.has_subjects |= !matches!(event.subject, Subject::Nothing);
         if let Some(item) = row.item {
             if item != row.id {
                 table.writers.insert(item, row.id);
@@ -381,18 +432,22 @@ impl SystemView {
         (row, previous)
     }
 
+    /// Adds the client groups of an attempt to those of its session. Returns whether any is new.
+    pub(super) fn add_groups(&mut self, event: &Operation) -> bool {
+        let latest = &mut self.operations.groups;
+        if event.groups.is_empty() || latest.get(&event.session) == Some(&event.groups) {
+            return false;
+        }
+        latest.insert(event.session, event.groups.clone());
+        let known = self.session_groups.entry(event.session).or_default();
+        let groups = event.groups.iter().map(|(label, value)| format!("{label}:{value}"));
+        groups.filter(|group| known.insert(group.clone())).count() > 0
+    }
+
     /// Returns the row of an operation that has only this attempt.
     fn row_of(&mut self, event: &Operation) -> Row {
         let (table, names) = (&mut self.operations, &mut self.names);
-        if !event.groups.is_empty() && table.groups.get(&event.session) != Some(&event.groups) {
-            table.groups.insert(event.session, event.groups.clone());
-            let groups = event.groups.iter().map(|(label, value)| format!("{label}:{value}"));
-            self.session_groups.entry(event.session).or_default().extend(groups);
-        }
-        let class = table
-            .classes
-            .iter()
-            .position(|it| std::ptr::eq(it.info(), event.class.info()) || *it == event.class);
+        let class = table.classes.iter().position(|it| it.is(event.class));
         let class = narrow(class.unwrap_or_else(|| {
             table.classes.push(event.class);
             table.classes.len() - 1
@@ -467,6 +522,7 @@ impl SystemView {
             }
         }
         let route = *table.route_indexes.entry(route).or_insert_with(|| {
+            self.first_seen.entry(event.session).or_insert(event.intended);
             table.routes.push(route);
             narrow(table.routes.len() - 1)
         });
@@ -493,13 +549,14 @@ impl SystemView {
         }
     }
 
-    /// Returns all operations with their attempts merged, sorted by scheduled time, id and class.
-    pub fn operations(&self) -> impl Iterator<Item = LogicalOp<'_>> + Clone {
-        self.operations_in(ALWAYS)
+    /// Returns the operations that write an item, with their attempts merged, sorted by scheduled time, id and class.
+    pub fn writes(&self) -> impl Iterator<Item = LogicalOp<'_>> + Clone {
+        self.operations_in(ALWAYS).filter(|it| it.log.is_some())
     }
 
-    /// Like [`SystemView::operations`], for a range of scheduled times. Only that range costs time.
-    pub fn operations_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = LogicalOp<'_>> + Clone {
+    /// Returns the operations in a range of scheduled times, in the order of [`SystemView::writes`]. Behind the watermark,
+    /// operations without a subject are left only if the system has sessions or admin operations.
+    pub(crate) fn operations_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = LogicalOp<'_>> + Clone {
         let table = &self.operations;
         table.scan(intended).map(|row| {
             let (first, route) = (&table.labels[row.first as usize].0, &table.routes[row.route as usize]);
@@ -520,49 +577,62 @@ impl SystemView {
                 error: table.labels[row.deciding as usize].0.error.as_ref(),
                 first_error: row.errors.map(|it| it.0),
                 last_error: row.errors.map(|it| it.1),
+                finished: row.finished,
+                is_settled: row.is_settled,
+                labels: row.first,
+                subject: row.subject,
             }
         })
     }
 
-    /// Returns the attempts of each of [`SystemView::operations`] in turn.
-    pub fn attempts(&self) -> impl Iterator<Item = Attempt<'_>> + Clone {
+    /// Returns the attempts of an operation that an [`Input::Operations`](super::Input::Operations) is passing on, in order.
+    #[inline]
+    pub fn attempts_of<'a>(&'a self, operation: &LogicalOp<'a>) -> impl Iterator<Item = Attempt<'a>> + Clone + use<'a> {
+        let table = &self.operations;
+        let attempt = |labels: u32, subject: Option<u32>, sent: Nanos, done: Nanos| Attempt {
+            id: operation.id,
+            session: operation.session,
+            intended: operation.intended,
+            sent,
+            done,
+            subject: match (subject, operation.log) {
+                (Some(index), _) => AttemptSubject::Other(&table.subjects[index as usize].0),
+                (None, Some(log)) => AttemptSubject::Write(log),
+                (None, None) => AttemptSubject::Nothing,
+            },
+            labels: table.labels(labels),
+        };
+        let only = (operation.attempts == 1)
+            .then(|| attempt(operation.labels, operation.subject, operation.sent, operation.done));
+        let mut retries = Vec::new();
+        if only.is_none() {
+            table.retries.for_id(operation.id, |row| retries.push(row));
+            retries.retain(|[_, class, ..]| table.classes[narrow(*class) as usize] == operation.class);
+            retries.sort_unstable();
+        }
+        let retries = retries.into_iter().map(|[_, _, _, labels, subject, sent, latency]| {
+            attempt(
+                narrow(labels),
+                subject.checked_sub(1).map(narrow),
+                Nanos(sent),
+                Nanos(sent.wrapping_add(latency)),
+            )
+        });
+        only.into_iter().chain(Vec::from_iter(retries))
+    }
+
+    /// Returns the attempts of all operations that [`SystemView::operations_in`] still has.
+    pub(crate) fn attempts(&self) -> impl Iterator<Item = Attempt<'_>> + Clone {
         self.attempts_in(ALWAYS)
     }
 
     /// Like [`SystemView::attempts`], for a range of scheduled times.
-    pub fn attempts_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = Attempt<'_>> + Clone {
-        let table = &self.operations;
-        table.scan(intended).flat_map(move |row| {
-            let mut attempts = SmallVec::<[_; 1]>::new();
-            if row.attempts == 1 {
-                attempts.push(row.as_retry(0));
-            } else {
-                table.retries.for_id(row.id, |it| {
-                    attempts.extend((it[1] == u64::from(row.class)).then_some(it))
-                });
-                attempts.sort_unstable();
-            }
-            let (route, intended) = (&table.routes[row.route as usize], row.intended);
-            attempts
-                .into_iter()
-                .map(move |[id, _, _, labels, subject, sent, latency]| Attempt {
-                    id,
-                    session: route.session,
-                    intended,
-                    sent: Nanos(sent),
-                    done: Nanos(sent.wrapping_add(latency)),
-                    subject: match (subject.checked_sub(1), route.log) {
-                        (Some(index), _) => AttemptSubject::Other(&table.subjects[narrow(index) as usize].0),
-                        (None, Some(log)) => AttemptSubject::Write(self.names.at(log)),
-                        (None, None) => AttemptSubject::Nothing,
-                    },
-                    labels: &table.labels[narrow(labels) as usize].0,
-                })
-        })
+    pub(crate) fn attempts_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = Attempt<'_>> + Clone {
+        self.operations_in(intended).flat_map(|it| self.attempts_of(&it))
     }
 
     /// Returns the attempts that were sent after `from` and had ended by `to`.
-    pub fn attempts_between(&self, from: Nanos, to: Nanos) -> impl Iterator<Item = Attempt<'_>> + Clone {
+    pub(crate) fn attempts_between(&self, from: Nanos, to: Nanos) -> impl Iterator<Item = Attempt<'_>> + Clone {
         let longest = self.operations.longest;
         let near = self.attempts_in(from.minus(longest)..to.plus(longest));
         near.filter(move |it| it.sent > from && it.done <= to)
@@ -640,7 +710,8 @@ impl SystemView {
             session: route.session,
             shard: &first.shard,
             probe: first.probe,
-            shed: row.outcome == Outcome::Shed,
+            class: first.class,
+            outcome: row.outcome,
             intended: row.intended,
             sent: row.sent,
             finished: row.finished,

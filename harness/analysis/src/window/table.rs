@@ -200,6 +200,8 @@ pub(super) struct Table<const N: usize> {
     /// The blocks that have changed since they were last idle.
     active: Vec<usize>,
     round: u64,
+    /// The indexes of the removed blocks, which new blocks reuse.
+    free: Vec<usize>,
 }
 
 impl<const N: usize> Table<N> {
@@ -207,12 +209,13 @@ impl<const N: usize> Table<N> {
     pub(super) fn put(&mut self, row: [u64; N]) -> usize {
         let index = *self.indexes.entry(row[0] / BLOCK_IDS).or_insert_with(|| {
             // A block usually fills up like the one before it.
-            let expected = self.blocks.last().map_or(0, |it| it.unpacked.len());
-            self.blocks.push(Block {
-                unpacked: Vec::with_capacity(expected),
-                ..Block::default()
-            });
-            self.blocks.len() - 1
+            let previous = self.active.last().map(|index| &self.blocks[*index]);
+            let unpacked = Vec::with_capacity(previous.map_or(0, |it| it.unpacked.len()));
+            let index = self.free.pop().unwrap_or(self.blocks.len());
+            self.blocks
+                .resize_with(self.blocks.len().max(index + 1), Block::default);
+            self.blocks[index].unpacked = unpacked;
+            index
         });
         let block = &mut self.blocks[index];
         if block.unpacked.is_empty() {
@@ -267,6 +270,15 @@ impl<const N: usize> Table<N> {
         let packed = packed.take_while(move |row| row[1] == second);
         let is_current = move |row: &[u64; N]| newer.binary_search_by_key(&key(row), key).is_err();
         newer.iter().rev().copied().chain(packed.filter(is_current))
+    }
+
+    /// Removes the block that would hold the rows with this id.
+    pub(super) fn remove_block_of(&mut self, id: u64) {
+        if let Some(index) = self.indexes.remove(&(id / BLOCK_IDS)) {
+            self.blocks[index] = Block::default();
+            self.active.retain(|it| *it != index);
+            self.free.push(index);
+        }
     }
 
     /// Starts a new round, and packs the blocks that have not changed in the last `idle_rounds`.

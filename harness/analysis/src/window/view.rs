@@ -16,8 +16,8 @@ use firedrill_core::{
 };
 
 use super::{
-    Device, HistoryBuilder, StoredRead, Stream, Totals, audit::Audit, deliveries::Arrivals, name::Names,
-    operations::Operations, reads::ReadEvidence,
+    Device, HistoryBuilder, Name, StoredRead, Stream, Totals, audit::Audit, counts::OperationCounts,
+    deliveries::Arrivals, name::Names, node_requests::NodeRequests, operations::Operations, reads::ReadEvidence,
 };
 
 /// What is known about a run from its events so far.
@@ -25,15 +25,16 @@ use super::{
 pub struct History {
     /// Its first record.
     pub header: Header,
-    /// Added to the latency limit of every baseline. It is zero, except when the analysis asks whether an overloaded
-    /// host explains a slow recovery.
-    pub latency_margin: Duration,
     /// The phases.
     pub phases: Phases,
     /// The faults of all systems, see `fault_windows`.
     pub faults: Vec<FaultWindow>,
     /// The admin operations of all systems.
     pub migrations: Vec<Migration>,
+    /// The times at which a phase began, or a fault was requested, took effect or was healed, in order.
+    pub changes: Vec<Nanos>,
+    /// Increases whenever the phases or faults change, a process changes state, or a node becomes unreachable.
+    pub(crate) revision: u64,
     /// Events about the harness itself.
     pub harness: Vec<HarnessEvent>,
     /// The host's load, in time order.
@@ -44,6 +45,8 @@ pub struct History {
     pub systems: BTreeMap<String, SystemView>,
     /// The time of the last event.
     pub ended: Nanos,
+    /// Whether the last event has come.
+    pub(crate) is_finished: bool,
     /// The ids of its traces.
     pub trace_ids: TraceIds,
 }
@@ -91,6 +94,16 @@ pub struct SystemView {
     pub last_arrival: Nanos,
     /// Counts of writes and deliveries. They are zero until the history is finished.
     pub totals: Totals,
+    /// The end of each interval in which the driver's delay was measured, and the longest delay in it.
+    pub(crate) driver_delays: Vec<(Nanos, Duration)>,
+    /// The largest clock error of a remote load generator.
+    pub(crate) clock_error: Duration,
+    /// Increases whenever a client fault begins or ceases to hold a session.
+    pub(crate) holds_revision: u64,
+    /// When each session first sent an operation or opened a stream.
+    pub(super) first_seen: LookupMap<u64, Nanos>,
+    pub(super) counts: OperationCounts,
+    pub(super) node_requests: NodeRequests,
     pub(super) names: Names,
     pub(super) operations: Operations,
     pub(super) arrivals: Arrivals,
@@ -216,15 +229,9 @@ impl SystemView {
         periods
     }
 
-    /// Returns the number of attempts and arrivals.
-    #[must_use]
-    pub fn len(&self) -> u64 {
-        self.attempt_counts().map(|(_, count)| count).sum::<u64>() + self.arrivals.count
-    }
-
-    /// Returns whether there are neither attempts nor arrivals.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
+    /// Returns the name whose [`Name::id`] is `id`.
+    #[inline]
+    pub(crate) fn name(&self, id: u32) -> &Name {
+        self.names.at(id)
     }
 }

@@ -115,16 +115,21 @@ fn registers(history: &History) -> Vec<Operation> {
 fn sets(history: &History) -> Vec<Operation> {
     let mut operations = Vec::new();
     for (name, system) in &history.systems {
-        operations.extend(system.items().filter(|it| !it.shed).map(|it| Operation {
-            times: [it.sent, it.acked.unwrap_or(it.finished)],
-            function: "add",
-            outcome: match (it.acked, it.commit_status) {
-                (Some(_), _) => "ok",
-                (None, CommitStatus::Failed) => "fail",
-                (None, _) => "info",
-            },
-            values: [it.item; 2].map(|item| tuple(name, it.log, item)),
-        }));
+        operations.extend(
+            system
+                .items()
+                .filter(|it| it.outcome != firedrill_core::history::Outcome::Shed)
+                .map(|it| Operation {
+                    times: [it.sent, it.acked.unwrap_or(it.finished)],
+                    function: "add",
+                    outcome: match (it.acked, it.commit_status) {
+                        (Some(_), _) => "ok",
+                        (None, CommitStatus::Failed) => "fail",
+                        (None, _) => "info",
+                    },
+                    values: [it.item; 2].map(|item| tuple(name, it.log, item)),
+                }),
+        );
         for read in system
             .reads
             .iter()

@@ -98,7 +98,7 @@ pub(super) fn fail_fast_heals_reads_back_and_blames_only_the_violation() {
     let verdict = |name| analysis.findings.iter().find(|it| it.name == name).unwrap().verdict;
     assert_eq!(verdict("lost-acked"), Verdict::Pass, "it needs the final read");
     assert_eq!(verdict("liveness"), Verdict::NotExercised);
-    assert_eq!(analysis.exits, [Exit::Violation]);
+    assert_eq!(analysis.exits(), [Exit::Violation]);
     let cause = format!("check {} is violated", analysis.history.violations[0].check);
     assert!(analysis.reasons[0].starts_with(&cause), "{:?}", analysis.reasons);
     assert!(

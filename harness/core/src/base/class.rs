@@ -192,6 +192,15 @@ macro_rules! register_class {
     };
 }
 
+impl Class {
+    /// Returns whether both are the same class, in less time than `==`, which compares their whole definitions.
+    #[inline]
+    #[must_use]
+    pub fn is(self, other: Self) -> bool {
+        std::ptr::eq(self.0, other.0) || (self.0.rank == other.0.rank && self.0.name == other.0.name)
+    }
+}
+
 impl Ord for Class {
     fn cmp(&self, other: &Self) -> Ordering {
         (self.0.rank, self.0.name).cmp(&(other.0.rank, other.0.name))

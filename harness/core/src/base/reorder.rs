@@ -4,7 +4,7 @@
 const BATCH_MIN: usize = 512;
 
 /// Holds items until no smaller one can follow. It holds at most 512, or twice as many as were last found not final.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Reorder<T> {
     held: Vec<T>,
     limit: usize,

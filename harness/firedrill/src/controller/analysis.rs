@@ -6,6 +6,7 @@
 use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
+    path::Path,
     sync::{Arc, Mutex, OnceLock, Weak},
     time::Duration,
 };
@@ -13,11 +14,10 @@ use std::{
 use firedrill_analysis::{
     metrics::recovery::{self, Row},
     verdict::{Analyzer, RunAnalysis},
-    window::SystemView,
 };
 use firedrill_core::{
     base::{Nanos, RunClock, lock, panic_message, virtual_time},
-    history::{Event, HarnessEvent, HarnessKind, Header, Recorder, Subscription, Violation},
+    history::{Event, HarnessEvent, HarnessKind, Header, Recorder, Subscription, Violation, read_each},
 };
 
 use super::{error::Halt, run::Run};
@@ -26,7 +26,7 @@ use super::{error::Halt, run::Run};
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The shortest pause between two computations of the recovery metrics.
 const QUERY_PAUSE_MIN: Duration = Duration::from_millis(500);
-/// The pause for each operation and delivery so far: about ten times what it costs. A measured cost would keep a
+/// The pause for each operation or sample that the last computation took: about ten times what it costs. A measured cost would keep a
 /// simulation from repeating.
 const QUERY_PAUSE_PER_ROW: Duration = Duration::from_micros(3);
 
@@ -37,6 +37,8 @@ pub(super) enum AnalysisError {
     Panicked(String),
     #[error("the analysis is not running")]
     NotRunning,
+    #[error("the analysis failed to read the history again: {0}")]
+    Unreadable(String),
 }
 
 /// A handle to the analysis of one run. Cheap to clone.
@@ -141,8 +143,8 @@ impl LiveAnalysis {
         }
     }
 
-    /// Closes the history and returns the final analysis. Blocks.
-    pub(super) fn finish(&self) -> Result<RunAnalysis, AnalysisError> {
+    /// Closes the history, whose file is `path`, and returns the final analysis. Blocks.
+    pub(super) fn finish(&self, path: &Path) -> Result<RunAnalysis, AnalysisError> {
         // The last violations must be recorded before the history closes.
         let caught_up = self.read(|_| ());
         let unfinished = self.0.recorder.finish().err();
@@ -150,17 +152,21 @@ impl LiveAnalysis {
         let follower = lock(&self.0.follower).take();
         let mut follower = follower.ok_or_else(|| self.why_ended())?;
         follower.catch_up();
-        if let Some(error) = unfinished {
+        let failure = unfinished.map(|error| {
             let last = self.0.recorder.timeline(0).pop();
-            follower.analyzer.observe(&Event::Harness(HarnessEvent {
+            Event::Harness(HarnessEvent {
                 at: last.map(|event| event.at()).unwrap_or_default(),
                 kind: HarnessKind::Failure,
                 text: format!(
                     "failed to finish the history file, so `firedrill check` will give a different result: {error}"
                 ),
-            }));
-        }
-        Ok(follower.analyzer.finish(None))
+            })
+        });
+        failure.iter().for_each(|event| follower.analyzer.observe(event));
+        let analysis = follower.analyzer.finish(None, |each| {
+            read_each(path, each).map(|_| failure.iter().for_each(each))
+        });
+        analysis.map_err(|error| AnalysisError::Unreadable(error.to_string()))
     }
 }
 
@@ -197,9 +203,8 @@ impl RecoveryQuery {
         let (analysis, fault) = (self.analysis.clone(), self.fault.clone());
         let until = self.in_transit.map(|time| self.clock.now().minus(time));
         let query = move |analyzer: &mut Analyzer| {
-            let (history, rows) = analyzer.recovery_so_far(until);
-            let size = history.systems.values().map(SystemView::len).sum();
-            (recovery::rows_of(history, &fault, rows), size)
+            let found = analyzer.recovery_so_far(until);
+            (recovery::rows_of(found.history, &fault, found.rows), found.work)
         };
         let answer = virtual_time::blocking(move || analysis.read(query)).await;
         let (rows, size) = answer.map_err(|_| AnalysisError::NotRunning)??;
@@ -208,6 +213,6 @@ impl RecoveryQuery {
     }
 }
 
-fn query_pause(rows: u64) -> Duration {
+fn query_pause(rows: usize) -> Duration {
     QUERY_PAUSE_MIN.max(QUERY_PAUSE_PER_ROW * u32::try_from(rows).unwrap_or(u32::MAX))
 }

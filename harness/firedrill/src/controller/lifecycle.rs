@@ -409,13 +409,13 @@ async fn analyze(dir: &Path, analysis: LiveAnalysis) -> Result<(RunOutcome, RunA
 }
 
 fn conclude(analysis: &LiveAnalysis, dir: &Path) -> Result<(RunOutcome, RunAnalysis), RunFileError> {
-    let analysis = analysis.finish()?;
+    let analysis = analysis.finish(&dir.join(history::FILE_NAME))?;
     report::write_all(&analysis, dir)?;
     let document = report::document(&analysis);
     let outcome = RunOutcome {
         verdict: Some(analysis.verdict()),
         exit_code: i32::from(analysis.exit().code()),
-        reasons: analysis.reasons.clone(),
+        reasons: analysis.reason_texts(),
         summary: report::summary(&analysis, false),
         summary_coloured: report::summary(&analysis, true),
         results: Some(RunResults::of(&analysis).into()),

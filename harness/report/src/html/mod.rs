@@ -38,7 +38,7 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         exit_description => analysis.exit().description(),
         answers => Value::from(Serde(answers(analysis))),
         full_recovery => Value::from(Serde(full_recovery(analysis))),
-        reasons => Value::from(Serde(&analysis.reasons)),
+        reasons => Value::from(Serde(&analysis.reason_texts())),
         warnings => Value::from_iter(analysis.warnings()),
         window => Value::from_safe_string(violating_window(analysis).unwrap_or_default()),
         errors => Value::from(Serde(crate::errors::lines(analysis))),

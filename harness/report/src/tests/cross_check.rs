@@ -51,13 +51,13 @@ fn answer_from_an_unreachable_node_is_inconclusive() {
     ] {
         let events = [event];
         let analysis = run(Some("n1"), &events);
-        assert_eq!(analysis.exits, [Exit::Inconclusive], "{state}");
+        assert_eq!(analysis.exits(), [Exit::Inconclusive], "{state}");
         assert_reason(
             &analysis,
             &format!("n1 of main although it was confirmed {state} at 5.010 s"),
         );
         for other in [Some("n2"), None] {
-            assert_eq!(run(other, &events).reasons, [""; 0], "{state}, {other:?}");
+            assert_eq!(run(other, &events).reason_texts(), [""; 0], "{state}, {other:?}");
         }
     }
 }
@@ -74,7 +74,7 @@ fn node_may_answer_once_its_heal_is_requested_or_it_runs_again() {
         vec![unreachable(Unreachable::CutOff, heal)],
         vec![killed(5010), build::process(5400, "n1", 8, ProcessChange::Started)],
     ] {
-        assert_eq!(run(Some("n1"), &events).reasons, [""; 0], "{events:?}");
+        assert_eq!(run(Some("n1"), &events).reason_texts(), [""; 0], "{events:?}");
     }
     // The answers of a resumed node contradict nothing, but its fault was too short.
     let resumed = [
@@ -82,7 +82,7 @@ fn node_may_answer_once_its_heal_is_requested_or_it_runs_again() {
         build::process(5400, "n1", 7, ProcessChange::Continued),
     ];
     assert_eq!(
-        run(Some("n1"), &resumed).reasons,
+        run(Some("n1"), &resumed).reason_texts(),
         ["fault 1-kill ended early: something else resumed n1 at 5.400 s"]
     );
 }

@@ -79,10 +79,10 @@ fn budget_that_the_host_may_have_broken_is_inconclusive() {
         (slow_disk, "disk latency was 300 ms"),
     ] {
         let analysis = on_host(&script(), NEARLY_MET, &sample, |_| {});
-        assert_eq!(analysis.exits, [Exit::Inconclusive], "{cause}");
+        assert_eq!(analysis.exits(), [Exit::Inconclusive], "{cause}");
         let first = format!("the host was overloaded for 15.0 of 15.0 s: {cause}; repeat the run on a quieter host");
-        assert_eq!(analysis.reasons[0], first);
-        assert!(analysis.blames_host);
+        assert_eq!(analysis.reasons[0].text, first);
+        assert!(analysis.blames_host());
     }
 }
 
@@ -134,7 +134,7 @@ fn overload_changes_neither_a_clear_failure_nor_a_pass_nor_a_violation() {
         assert_eq!(exit(budget, &busy(1.8)), Exit::Budget, "{budget}");
     }
     let passed = on_host(&script(), "send.downtime < 5s", &starved(), |_| {});
-    assert_eq!((passed.exit(), passed.blames_host), (Exit::Pass, false));
+    assert_eq!((passed.exit(), passed.blames_host()), (Exit::Pass, false));
     assert!(passed.warnings().any(|it| it.starts_with("the host was overloaded")));
     let corrupt = |events: &mut Vec<Event>| each(events, delivered_mut).next().unwrap().hash ^= 1;
     let violated = on_host(&script(), NEARLY_MET, &starved(), corrupt);
@@ -215,7 +215,7 @@ fn lag_voids_a_run_only_if_it_leaves_a_budget_undecided() {
     assert_eq!(decided.exit(), Exit::Pass, "{:?}", decided.reasons);
     assert!(decided.warnings().any(|it| it.contains("lagged by 40.0 ms")));
     let undecided = lagging("send.p99 < 20ms");
-    assert_eq!(undecided.exits, [Exit::Inconclusive]);
+    assert_eq!(undecided.exits(), [Exit::Inconclusive]);
     assert!(undecided.reasons[0].contains("lagged"), "{:?}", undecided.reasons);
     assert!(undecided.budgets[0].actual.low() < Some(20.0));
 }
@@ -226,10 +226,10 @@ fn failed_driver_is_listed_before_an_overload() {
         let analysis = on_host(&script(), NEARLY_MET, &sample, |events| {
             events.push(harness(HarnessKind::DriverFailed));
         });
-        assert_eq!(analysis.exits, [Exit::Inconclusive]);
-        assert_eq!(analysis.reasons[0], "stalled for 3000 ms");
+        assert_eq!(analysis.exits(), [Exit::Inconclusive]);
+        assert_eq!(analysis.reasons[0].text, "stalled for 3000 ms");
         assert_eq!(analysis.reasons.len(), 1 + usize::from(is_blamed));
-        assert_eq!(analysis.blames_host, is_blamed);
+        assert_eq!(analysis.blames_host(), is_blamed);
     }
 }
 

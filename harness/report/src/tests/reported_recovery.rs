@@ -27,7 +27,7 @@ fn analyze(recovered: bool, relapse: Option<(u64, u64)>, extra: Option<Event>) -
 
 #[test]
 fn relapse_after_a_reported_recovery_is_inconclusive() {
-    assert_eq!(analyze(true, None, None).reasons, [""; 0]);
+    assert_eq!(analyze(true, None, None).reason_texts(), [""; 0]);
     let relapsed = analyze(true, Some((10_000, 12_000)), None);
     assert_eq!(relapsed.exit(), Exit::Inconclusive);
     assert_reason(
@@ -37,9 +37,9 @@ fn relapse_after_a_reported_recovery_is_inconclusive() {
     let mut sample = super::host::starved();
     (sample.at, sample.run_queue_ms) = (Nanos::from_millis(16_000), Some(15_000.0));
     let overloaded = analyze(true, Some((10_000, 12_000)), Some(Event::Host(sample)));
-    assert_eq!([relapsed.blames_host, overloaded.blames_host], [false, true]);
+    assert_eq!([relapsed.blames_host(), overloaded.blames_host()], [false, true]);
     let timed_out = analyze(false, Some((10_000, 12_000)), None);
-    assert_eq!(timed_out.reasons, [""; 0]);
+    assert_eq!(timed_out.reason_texts(), [""; 0]);
 }
 
 #[test]

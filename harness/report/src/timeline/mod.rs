@@ -103,16 +103,9 @@ impl SystemTimeline {
     fn of(analysis: &RunAnalysis, system: &SystemView, from: Nanos) -> Self {
         let history = &analysis.history;
         let series = analysis.series(system);
-        let during_load = |class: Class, buckets: &[Bucket]| {
-            let start = |index: u32| Nanos(0).plus(series.width * index).max(from).min(history.load_end());
-            let busy = (0..).zip(buckets).filter(|(_, bucket)| bucket.offered > 0);
-            let mut operations = busy.flat_map(|(index, _)| system.operations_in(start(index)..start(index + 1)));
-            class == Class::Deliver || operations.any(|it| it.class == class)
-        };
-        let classes = series
-            .classes
-            .iter()
-            .filter(|(class, buckets)| during_load(**class, buckets));
+        let under_load = system.count_operations(from..history.load_end());
+        let is_shown = |class: Class| class == Class::Deliver || under_load.keys().any(|(it, _)| *it == class);
+        let classes = series.classes.iter().filter(|(class, _)| is_shown(**class));
         let classes = classes.map(|(class, buckets)| ClassSeries::of(history, *class, buckets));
         let outages = lanes::outages(analysis, system);
         let recovery = lanes::recovery(analysis, system);

@@ -256,7 +256,7 @@ fn unserved<'a>(system: &'a SystemView, until: Nanos) -> Vec<UnhealthyInterval> 
         }
     };
     let mut ended = Reorder::<Ended<'a>>::default();
-    for op in system.operations().filter(|op| op.class == Class::Send) {
+    for op in system.writes().filter(|op| op.class == Class::Send) {
         let sent = if op.served() { op.decided_sent } else { op.sent };
         ended.push((op.done, op.id, op.shard, op.served(), sent));
         ended.release(|it| it.0 < op.intended, &mut add);

@@ -1,17 +1,15 @@
 //! Checks liveness: the service makes progress after all faults are healed (Dwork, Lynch and Stockmeyer, Consensus in
 //! the Presence of Partial Synchrony, 1988).
 
-use std::collections::BTreeMap;
-
 use firedrill_core::{
     base::Nanos,
-    history::{Class, HarnessKind, Outcome, PathKind, Phase, SessionChange, SystemDrained},
+    history::{Class, HarnessKind, PathKind, Phase, SessionChange, SystemDrained},
 };
 
 use super::paths;
 use crate::{
     checks::{CheckAccumulator, Checker, Monitor, Policy, delivery::PerDevice, describe},
-    window::{Delivery, DeviceEvent, History, Input, Name, SystemView},
+    window::{Delivery, DeviceEvent, History, Input, OperationCount, SystemView},
 };
 
 /// A shard is stuck only if at least this many operations had no success.
@@ -75,14 +73,8 @@ impl Checker for Liveness {
                 paths::check(history, system, kind, tally);
             }
         }
-        let mut shards: BTreeMap<(Class, &Name), (u64, bool)> = BTreeMap::new();
-        for operation in system.operations_in(healed..load_end) {
-            let shard = shards.entry((operation.class, operation.shard)).or_default();
-            shard.0 += 1;
-            shard.1 |= operation.outcome == Outcome::Ok;
-        }
-        for ((class, shard), (total, succeeded)) in shards {
-            if succeeded {
+        for ((class, shard), OperationCount { all: total, ok }) in system.count_operations(healed..load_end) {
+            if ok > 0 {
                 tally.add_assertions(1);
             } else if class == Class::Write {
                 // They follow no schedule, so they may all have fallen into the moment after the heal.

@@ -10,7 +10,7 @@ use crate::{
         recovery::{
             episode::Episode,
             harness_lag::STALL_THRESHOLD,
-            sample::{Members, Sample},
+            sample::{Members, StoredSample},
             status::StatusContext,
         },
     },
@@ -24,13 +24,13 @@ const OVERDUE_MIN: Duration = Duration::from_secs(1);
 const NEVER: Nanos = Nanos(u64::MAX);
 
 /// Returns when a delivery's message was acknowledged, if it was, and when it was delivered or else [`NEVER`].
-fn times(delivery: &Sample<'_>) -> Option<(Nanos, Nanos)> {
+fn times(delivery: &StoredSample) -> Option<(Nanos, Nanos)> {
     let shown = if delivery.ok { delivery.done } else { NEVER };
     Some((delivery.waiting_since.get()?, shown))
 }
 
 /// The number of pending deliveries over time.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Level {
     /// Twice the time of each change, plus one for an increase. Plain numbers sort fastest.
     changes: Reorder<u64>,
@@ -80,7 +80,7 @@ impl UsualBacklog {
     }
 
     /// Takes the next of the deliveries that were scheduled before the end of the steady phase.
-    pub(crate) fn add(&mut self, delivery: &Sample<'_>) {
+    pub(crate) fn add(&mut self, delivery: &StoredSample) {
         let Some((acked, shown)) = times(delivery) else { return };
         if acked >= self.steady.start && shown < self.steady.end {
             self.delay = self.delay.max(shown.since(acked));
@@ -99,7 +99,7 @@ impl UsualBacklog {
 }
 
 /// What all episodes need to know about the acknowledged messages of one client group.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Backlog {
     /// The longest time from acknowledgement to delivery in the steady phase.
     usual_delay: Duration,
@@ -154,25 +154,20 @@ impl Backlog {
 }
 
 /// Builds a [`Backlog`] from all deliveries of a client group.
+#[derive(Clone)]
 pub(crate) struct BacklogBuilder {
     backlog: Backlog,
     level: Level,
 }
 
 impl BacklogBuilder {
-    pub(crate) fn new(mut usual: UsualBacklog, episodes: &[Episode]) -> Self {
+    pub(crate) fn new(mut usual: UsualBacklog) -> Self {
         usual
             .level
             .finish(UsualBacklog::raise(&usual.steady, &mut usual.highest));
-        let mut heals: Vec<Nanos> = episodes.iter().filter_map(Episode::heal).collect();
-        heals.sort_unstable();
         let backlog = Backlog {
             usual_delay: usual.delay,
             usual_level: usual.highest,
-            latest_delivery: vec![Nanos(0); heals.len() + 1],
-            ack_latency_max: vec![Duration::ZERO; heals.len() + 1],
-            first_normal: vec![(NEVER, NEVER); heals.len() + 1],
-            heals,
             ..Backlog::default()
         };
         Self {
@@ -181,8 +176,17 @@ impl BacklogBuilder {
         }
     }
 
+    /// Sets the sorted times that may turn out to be an episode's heal. Those before the last acknowledgement must stay the same.
+    pub(crate) fn set_heals(&mut self, heals: &[Nanos]) {
+        let backlog = &mut self.backlog;
+        heals.clone_into(&mut backlog.heals);
+        backlog.latest_delivery.resize(heals.len() + 1, Nanos(0));
+        backlog.ack_latency_max.resize(heals.len() + 1, Duration::ZERO);
+        backlog.first_normal.resize(heals.len() + 1, (NEVER, NEVER));
+    }
+
     /// Takes the next delivery in the order of `intended`.
-    pub(crate) fn add(&mut self, delivery: &Sample<'_>) {
+    pub(crate) fn add(&mut self, delivery: &StoredSample) {
         let Some((acked, shown)) = times(delivery) else { return };
         let backlog = &mut self.backlog;
         let part = backlog.heals.partition_point(|heal| *heal < acked);

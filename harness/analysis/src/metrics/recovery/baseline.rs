@@ -10,7 +10,7 @@ use firedrill_core::{
 use crate::{
     metrics::{
         Quantiles,
-        recovery::sample::{ALL_CLIENTS, Sample, count},
+        recovery::sample::{ALL_CLIENTS, Sample, StoredSample, count},
     },
     window::History,
 };
@@ -46,7 +46,7 @@ pub(crate) struct SteadySamples {
 }
 
 impl SteadySamples {
-    pub(crate) fn add(&mut self, sample: &Sample<'_>) {
+    pub(crate) fn add(&mut self, sample: &StoredSample) {
         self.operations += 1;
         if sample.ok {
             self.latencies.add(sample.latency());
@@ -69,9 +69,9 @@ impl SteadySamples {
             .reduce(f64::min);
         Some(Baseline {
             success_min: configured.0.or(inherited).unwrap_or_else(|| success.min(SUCCESS_MIN)),
-            p99_max: configured.1.unwrap_or_else(|| default_limit(p99)) + history.latency_margin,
+            p99_max: configured.1.unwrap_or_else(|| default_limit(p99)),
             success,
-            p99: p99 + history.latency_margin,
+            p99,
             operations: self.operations,
             // Slower ones are a backlog of the warm-up.
             carried_over: self.carried_over.iter().filter(|it| **it <= p99).count(),
@@ -80,9 +80,17 @@ impl SteadySamples {
 }
 
 impl Baseline {
+    /// Returns the baseline of a system whose operations all take `margin` longer.
+    pub(crate) fn slower_by(self, margin: Duration) -> Self {
+        Self {
+            p99_max: self.p99_max + margin,
+            p99: self.p99 + margin,
+            ..self
+        }
+    }
+
     /// Returns whether the operation failed or took longer than `p99_max`.
-    #[must_use]
-    pub fn is_bad(&self, sample: &Sample<'_>) -> bool {
+    pub(crate) fn is_bad(&self, sample: &Sample<'_>) -> bool {
         !sample.ok || sample.latency() > self.p99_max
     }
 
@@ -100,14 +108,12 @@ impl Baseline {
 
     /// Returns whether the harness's own lag is enough to explain why the operation is bad. Such an operation proves no
     /// outage. If it was also [held](Self::is_held), it does not rule one out either.
-    #[must_use]
-    pub fn is_harness_lag(&self, sample: &Sample<'_>) -> bool {
+    pub(crate) fn is_harness_lag(&self, sample: &Sample<'_>) -> bool {
         self.is_bad(sample) && sample.ok && sample.latency().saturating_sub(sample.lag) <= self.p99_max
     }
 
     /// Returns when the client noticed a bad operation: at its first error, or when it exceeded the latency limit.
-    #[must_use]
-    pub fn noticed_at(&self, sample: &Sample<'_>) -> Nanos {
+    pub(crate) fn noticed_at(&self, sample: &Sample<'_>) -> Nanos {
         let seen = sample.first_error.get().unwrap_or(sample.done).min(sample.done);
         seen.min(sample.intended.plus(self.p99_max))
     }

@@ -1,145 +1,277 @@
-//! Collects what the rows of each class and client group need, in few passes over a system's tables.
+//! Collects what the recovery metrics need of each class and client group, as the samples come.
+//!
+//! The first samples come after the steady phase has ended, so the baselines are fixed before any sample is judged. For example,
+//! a send by a client in the zone `east` then goes to the collectors of `send` for the groups `all` and `zone:east`.
 
 use std::ops::Range;
 
 use firedrill_core::{
-    base::Nanos,
-    history::{Class, Phase},
+    base::{LookupMap, Nanos},
+    history::{Class, Phase, Trigger},
 };
+use smallvec::SmallVec;
 
-use crate::{
-    metrics::recovery::{
-        backlog::{Backlog, BacklogBuilder, UsualBacklog},
-        baseline::{Baseline, SteadySamples},
-        episode::Episode,
-        held_sessions::HeldSessions,
-        outage::WINDOW,
-        sample::{Members, Sample, Sampler, load_window},
-        thinning::{Thinner, Totals},
-    },
-    window::History,
+use super::{
+    backlog::{Backlog, BacklogBuilder, UsualBacklog},
+    baseline::{Baseline, SteadySamples},
+    episode::start,
+    held_sessions::HeldSessions,
+    outage::WINDOW,
+    sample::{ALL_CLIENTS, StoredSample, load_window},
+    thinning::{Thinned, Thinner},
 };
+use crate::window::{History, SystemView};
 
-/// One class as one client group saw it.
-#[derive(Clone, Copy)]
-pub(crate) struct Subset<'a> {
+/// The samples of one class as one client group saw it, and what is derived from all of them.
+pub(crate) struct Collected {
     pub(crate) class: Class,
-    pub(crate) group: &'a str,
-    pub(crate) members: &'a Members,
-}
-
-/// The samples of a subset, and what is derived from all of them.
-pub(crate) struct Collected<'a> {
-    /// Sorted by `intended`.
-    pub(crate) samples: Vec<Sample<'a>>,
-    pub(crate) totals: Totals<'a>,
+    pub(crate) group: String,
+    pub(crate) thinned: Thinned,
     pub(crate) baseline: Option<Baseline>,
     /// Only deliveries have one.
     pub(crate) backlog: Option<Backlog>,
 }
 
-/// Collects `subsets`, which must be either all or none of the class `deliver`.
-pub(crate) fn collect<'a>(sampler: &Sampler<'a>, episodes: &[Episode], subsets: &[Subset<'_>]) -> Vec<Collected<'a>> {
-    let (history, load) = (sampler.history, load_window(sampler.history));
-    let delivers = subsets.iter().any(|it| it.class == Class::Deliver);
-    let scan = |intended: Range<Nanos>, add: &mut dyn FnMut(usize, &Sample<'a>)| {
-        let contains = |it: &Subset<'_>, class, session| it.class == class && it.members.contains(session);
-        let wanted = |class, session| subsets.iter().any(|it| contains(it, class, session));
-        sampler.scan(delivers, intended, wanted, |class, sample| {
-            for (index, subset) in subsets.iter().enumerate() {
-                if contains(subset, class, sample.session) {
-                    add(index, sample);
-                }
-            }
-        });
-    };
-    let steady = history.phases.window(Phase::Steady, history.ended);
-    let steady = steady.map(|(from, to)| from..to);
-    let start = |_| {
-        let usual = steady.clone().filter(|_| delivers).map(UsualBacklog::new);
-        (SteadySamples::default(), usual)
-    };
-    let mut normal: Vec<_> = subsets.iter().map(start).collect();
-    if let Some(steady) = &steady {
-        scan(Nanos(0)..steady.end, &mut |index, sample| {
-            let (samples, usual) = &mut normal[index];
-            if steady.contains(&sample.intended) && load.contains(&sample.intended) {
-                samples.add(sample);
-            } else if sample.ok && steady.contains(&sample.done) {
-                samples.carried_over.push(sample.latency());
-            }
-            if let Some(usual) = usual {
-                usual.add(sample);
-            }
-        });
-    }
-    let edges = edges(history, episodes);
-    let allows_loss = sampler.system.guarantee.is_some_and(|it| it.allows_loss);
-    let start = |(subset, (samples, usual)): (&Subset<'_>, (SteadySamples, Option<UsualBacklog>))| {
-        let baseline = samples.baseline(history, &sampler.system.name, subset.class, subset.group);
-        Collector {
-            all: Vec::new(),
-            thinner: sampler.is_long.then(|| Thinner::new(baseline.as_ref(), &edges)),
-            baseline,
-            backlog: usual.map(|usual| BacklogBuilder::new(usual, episodes)),
-        }
-    };
-    let mut collectors: Vec<_> = subsets.iter().zip(normal).map(start).collect();
-    let held = match delivers {
-        true => HeldSessions::of(sampler.system),
-        false => HeldSessions::default(),
-    };
-    scan(Nanos(0)..Nanos(u64::MAX), &mut |index, sample| {
-        let collector = &mut collectors[index];
-        // A loss that the guarantee allows has its own budget, and is no backlog.
-        if let Some(backlog) = collector.backlog.as_mut().filter(|_| sample.ok || !allows_loss) {
-            backlog.add(sample);
-        }
-        let sample = collector
-            .baseline
-            .map_or(Some(*sample), |it| held.without_holds(sample, it.p99_max));
-        let Some(sample) = sample.filter(|it| load.contains(&it.intended)) else {
-            return;
-        };
-        match &mut collector.thinner {
-            Some(thinner) => thinner.add(&sample),
-            None => collector.all.push(sample),
-        }
-    });
-    collectors.into_iter().map(Collector::finish).collect()
-}
-
-struct Collector<'a> {
-    all: Vec<Sample<'a>>,
-    /// Takes the samples in place of `all` if the history is long.
-    thinner: Option<Thinner<'a>>,
+/// Builds one [`Collected`].
+#[derive(Clone)]
+struct Collector {
+    class: Class,
+    /// The number of its group in [`Groups`].
+    group: usize,
+    thinner: Thinner,
     baseline: Option<Baseline>,
     backlog: Option<BacklogBuilder>,
 }
 
-impl<'a> Collector<'a> {
-    fn finish(self) -> Collected<'a> {
-        let unthinned = (self.all, Totals::default());
-        let (samples, totals) = self.thinner.map_or(unthinned, Thinner::finish);
-        Collected {
-            samples,
-            totals,
-            baseline: self.baseline,
-            backlog: self.backlog.map(BacklogBuilder::finish),
+impl Collector {
+    fn set_timeline(&mut self, history: &History, edges: &[Nanos]) {
+        self.thinner.set_edges(edges);
+        if let Some(backlog) = &mut self.backlog {
+            backlog.set_heals(&history.changes);
         }
     }
 }
 
-/// Returns the times from or to which any metric counts, in order.
-fn edges(history: &History, episodes: &[Episode]) -> Vec<Nanos> {
-    let (stable_for, load_end) = (history.stable_for(), history.load_end());
-    let mut edges = vec![load_end, load_end.minus(stable_for), load_end.minus(WINDOW)];
-    let steady = history.phases.window(Phase::Steady, history.ended);
-    edges.extend(steady.into_iter().flat_map(<[Nanos; 2]>::from));
-    for it in episodes {
-        edges.extend([it.watched_from, it.effective, it.effective.plus(stable_for)]);
-        edges.extend([it.horizon.minus(WINDOW.min(stable_for)), it.horizon]);
-        edges.extend(it.healed);
+/// Numbers the client groups. The group of all clients has the number 0.
+#[derive(Clone, Default)]
+struct Groups {
+    /// The labels of the groups from number 1 on.
+    labels: Vec<String>,
+    of_session: LookupMap<u64, SmallVec<[usize; 3]>>,
+    is_only_all_clients: bool,
+}
+
+impl Groups {
+    /// Returns the numbers of a session's groups.
+    fn of(&mut self, system: &SystemView, session: u64) -> SmallVec<[usize; 3]> {
+        if self.is_only_all_clients || system.session_groups.is_empty() {
+            return SmallVec::from_slice(&[0]);
+        }
+        let numbers = self.of_session.entry(session).or_insert_with(|| {
+            let numbers = system.session_groups.get(&session).into_iter().flatten().map(|label| {
+                let known = self.labels.iter().position(|it| it == label);
+                self.labels.extend(known.is_none().then(|| label.clone()));
+                1 + known.unwrap_or(self.labels.len() - 1)
+            });
+            std::iter::once(0).chain(numbers).collect()
+        });
+        SmallVec::from_slice(numbers)
+    }
+
+    fn label(&self, number: usize) -> &str {
+        number.checked_sub(1).map_or(ALL_CLIENTS, |index| &self.labels[index])
+    }
+}
+
+/// What one class and client group did until the end of the steady phase.
+struct Normal {
+    samples: SteadySamples,
+    /// `None` for operations, and without a steady phase.
+    backlog: Option<UsualBacklog>,
+}
+
+impl Normal {
+    fn new(history: &History, class: Class) -> Self {
+        let steady = steady_phase(history).filter(|_| class == Class::Deliver);
+        Self {
+            samples: SteadySamples::default(),
+            backlog: steady.map(UsualBacklog::new),
+        }
+    }
+
+    fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>) {
+        if steady.contains(&sample.intended) {
+            self.samples.add(sample);
+        } else if sample.ok && steady.contains(&sample.done) {
+            self.samples.carried_over.push(sample.latency());
+        }
+        if let Some(backlog) = &mut self.backlog {
+            backlog.add(sample);
+        }
+    }
+}
+
+fn steady_phase(history: &History) -> Option<Range<Nanos>> {
+    let (from, to) = history.phases.window(Phase::Steady, history.ended)?;
+    Some(from..to)
+}
+
+/// The collectors of one system.
+#[derive(Clone, Default)]
+pub(crate) struct Collectors {
+    list: Vec<Collector>,
+    groups: Groups,
+    /// Whether the baselines of the operations are fixed, and those of the deliveries.
+    has_baselines: [bool; 2],
+    /// The [`edges`], and the [`History::revision`] that they are from.
+    edges: (Vec<Nanos>, u64),
+    /// The held sessions, and the [`SystemView::holds_revision`] that they are from.
+    held: (HeldSessions, u64),
+}
+
+impl Collectors {
+    /// Returns a copy that has only the group of all clients.
+    pub(crate) fn of_all_clients(&self) -> Self {
+        Self {
+            list: self.list.iter().filter(|it| it.group == 0).cloned().collect(),
+            groups: Groups {
+                is_only_all_clients: true,
+                ..Groups::default()
+            },
+            has_baselines: self.has_baselines,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the number of samples that are kept.
+    pub(crate) fn len(&self) -> usize {
+        self.list.iter().map(|it| it.thinner.len()).sum()
+    }
+
+    /// Fixes the baselines of the operations, or else of the deliveries. It must be called before the first of them is passed
+    /// on, because the window then still has the whole steady phase. Later calls do nothing.
+    pub(crate) fn fix_baselines(&mut self, history: &History, system: &SystemView, of_deliveries: bool) {
+        let is_fixed = std::mem::replace(&mut self.has_baselines[usize::from(of_deliveries)], true);
+        let Some(steady) = steady_phase(history).filter(|_| !is_fixed) else {
+            return;
+        };
+        let mut normal = Vec::<(Class, usize, Normal)>::new();
+        let mut add = |class: Class, sample: StoredSample| {
+            for group in self.groups.of(system, sample.session) {
+                let known = normal.iter().position(|it| it.1 == group && it.0.is(class));
+                normal.extend(known.is_none().then(|| (class, group, Normal::new(history, class))));
+                let index = known.unwrap_or(normal.len() - 1);
+                normal[index].2.add(&sample, &steady);
+            }
+        };
+        let period = Nanos(0)..steady.end;
+        match of_deliveries {
+            true => system
+                .deliveries_in(period)
+                .for_each(|it| add(Class::Deliver, StoredSample::of_delivery(history, &it))),
+            false => system
+                .operations_in(period)
+                .for_each(|it| add(it.class, StoredSample::of_operation(&it))),
+        }
+        for (class, group, normal) in normal {
+            self.start(history, system, class, group, normal);
+        }
+    }
+
+    /// Adds a collector, and returns its index.
+    fn start(&mut self, history: &History, system: &SystemView, class: Class, group: usize, normal: Normal) -> usize {
+        let baseline = normal
+            .samples
+            .baseline(history, &system.name, class, self.groups.label(group));
+        let mut collector = Collector {
+            class,
+            group,
+            thinner: Thinner::new(baseline.as_ref()),
+            baseline,
+            backlog: normal.backlog.map(BacklogBuilder::new),
+        };
+        collector.set_timeline(history, &self.edges.0);
+        self.list.push(collector);
+        self.list.len() - 1
+    }
+
+    fn update_timeline(&mut self, history: &History, system: &SystemView) {
+        if self.edges.1 != history.revision {
+            self.edges = (edges(history, system), history.revision);
+            self.list
+                .iter_mut()
+                .for_each(|it| it.set_timeline(history, &self.edges.0));
+        }
+        if self.held.1 != system.holds_revision {
+            self.held = (HeldSessions::of(system), system.holds_revision);
+        }
+    }
+
+    /// Takes the next samples.
+    pub(crate) fn add(&mut self, history: &History, system: &SystemView, samples: &[(Class, StoredSample)]) {
+        self.update_timeline(history, system);
+        let (load, allows_loss) = (load_window(history), system.guarantee.is_some_and(|it| it.allows_loss));
+        // The operations that serve the checkers are too few for a baseline.
+        for (class, sample) in samples
+            .iter()
+            .filter(|(class, _)| class.info().trigger != Trigger::Check)
+        {
+            for group in self.groups.of(system, sample.session) {
+                let known = self.list.iter().position(|it| it.group == group && it.class.is(*class));
+                let index =
+                    known.unwrap_or_else(|| self.start(history, system, *class, group, Normal::new(history, *class)));
+                let collector = &mut self.list[index];
+                // A loss that the guarantee allows has its own budget, and is no backlog.
+                if let Some(backlog) = collector.backlog.as_mut().filter(|_| sample.ok || !allows_loss) {
+                    backlog.add(sample);
+                }
+                let limit = collector
+                    .baseline
+                    .filter(|_| class.is(Class::Deliver))
+                    .map(|it| it.p99_max);
+                let sample = limit.map_or(Some(*sample), |limit| self.held.0.without_holds(sample, limit));
+                if let Some(sample) = sample.filter(|it| load.contains(&it.intended)) {
+                    collector.thinner.add(&sample);
+                }
+            }
+        }
+    }
+
+    /// Returns the classes and groups that had samples during the load.
+    pub(crate) fn finish(mut self, history: &History, system: &SystemView) -> Vec<Collected> {
+        self.update_timeline(history, system);
+        let collected = self.list.into_iter().map(|it| Collected {
+            class: it.class,
+            group: self.groups.label(it.group).to_owned(),
+            thinned: it.thinner.finish(),
+            baseline: it.baseline,
+            backlog: it.backlog.map(BacklogBuilder::finish),
+        });
+        collected.filter(|it| !it.thinned.samples.is_empty()).collect()
+    }
+}
+
+/// Returns the times from or to which any metric may count, in order.
+fn edges(history: &History, system: &SystemView) -> Vec<Nanos> {
+    let stable_for = history.stable_for();
+    let load_end = history
+        .phases
+        .load_end()
+        .or(history.is_finished.then_some(history.ended));
+    let mut edges = Vec::from_iter(
+        load_end
+            .into_iter()
+            .flat_map(|end| [end.minus(stable_for), end.minus(WINDOW), end]),
+    );
+    edges.extend(
+        steady_phase(history)
+            .into_iter()
+            .flat_map(|it| [it.start, it.end, it.end.plus(stable_for)]),
+    );
+    for fault in history.faults_affecting(system) {
+        edges.extend([start(fault).minus(WINDOW.min(stable_for)), start(fault)]);
+        edges.extend(fault.effective.into_iter().flat_map(|at| [at, at.plus(stable_for)]));
+        edges.extend(fault.healed);
     }
     edges.sort_unstable();
     edges.dedup();

@@ -11,16 +11,13 @@ use crate::{
         recovery::{
             episode::{Episode, REACTION, RUN},
             harness_lag::{CATCH_UP, HarnessLag, STALL_THRESHOLD},
-            sample::Sample,
+            sample::{IDLE_SPACINGS, Sample},
             sample_index::SampleIndex,
             thinning::{Run, Totals},
         },
     },
     window::Name,
 };
-
-/// A shard that gets no operation for this many of its usual intervals is idle.
-pub(crate) const IDLE_SPACINGS: u32 = 20;
 
 /// Sets of watched shards whose traffic is kept at one time.
 const CACHED_MAX: usize = 16;

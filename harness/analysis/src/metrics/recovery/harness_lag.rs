@@ -6,10 +6,7 @@
 
 use std::time::Duration;
 
-use firedrill_core::{
-    base::{Nanos, sort_nearly_sorted},
-    history::{ClockError, DriverDelay, Trigger},
-};
+use firedrill_core::{base::Nanos, history::Trigger};
 
 use crate::window::{LogicalOp, SystemView};
 
@@ -19,7 +16,7 @@ pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(2);
 const UNDETECTED_MAX: Duration = Duration::from_millis(500);
 /// Time allowed after a stall for processing everything that was delayed.
 pub(crate) const CATCH_UP: Duration = Duration::from_millis(20);
-/// In a long history, sends that are at most this far apart are stored as one interval.
+/// Sends that are at most this far apart are stored as one interval.
 const RESOLUTION: Duration = Duration::from_millis(5);
 
 /// Returns how late the first attempt was sent. Returns `None` for classes that wait on other events before sending,
@@ -32,12 +29,12 @@ pub(crate) fn lag(operation: &LogicalOp<'_>) -> Option<Duration> {
 }
 
 /// The times at which one system's load generator was stalled.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct HarnessLag {
-    /// Sorted send times. The harness was running at each of them.
+    /// The first and the last send of each interval in which the harness was running, in order. See [`RESOLUTION`].
     sent: Vec<Nanos>,
-    /// Whether `sent` has only the first and last send of each interval. See [`RESOLUTION`].
-    is_coarse: bool,
+    /// The latest scheduled time so far.
+    scheduled: Nanos,
     /// Disjoint stalls, each from the last send before it until all delayed operations were sent.
     stalls: Vec<(Nanos, Nanos)>,
     /// The end of each consecutive interval, with the driver's longest delay in it.
@@ -47,21 +44,32 @@ pub(crate) struct HarnessLag {
 }
 
 impl HarnessLag {
-    pub(crate) fn of<'a>(
-        system: &SystemView,
-        operations: impl Iterator<Item = LogicalOp<'a>>,
-        is_coarse: bool,
-    ) -> Self {
-        let sent = operations.filter_map(|it| Some((it.intended, it.intended.plus(lag(&it)?))));
-        let clock_error = system.events::<ClockError>().map(|it| it.error_ns).max();
-        Self {
-            clock_error: Duration::from_nanos(clock_error.unwrap_or(0)),
-            driver: system
-                .events::<DriverDelay>()
-                .map(|it| (it.at, it.round_trip()))
-                .collect(),
-            ..Self::new(sent, is_coarse)
+    /// Takes the new measurements of the driver's delay and of the generators' clocks.
+    pub(crate) fn add_delays(&mut self, system: &SystemView) {
+        self.driver
+            .extend_from_slice(&system.driver_delays[self.driver.len()..]);
+        self.clock_error = system.clock_error;
+    }
+
+    /// Takes the next operation, in the order of the scheduled times.
+    pub(crate) fn add_send(&mut self, intended: Nanos, sent: Nanos) {
+        let last_send = self.sent.last().copied().unwrap_or_default();
+        if sent.since(intended) >= STALL_THRESHOLD {
+            match self.stalls.last_mut() {
+                Some((_, until)) if intended <= *until => *until = sent.max(*until),
+                _ => self.stalls.push((last_send.min(intended), sent)),
+            }
         }
+        match self.sent.last_mut() {
+            Some(last) if sent <= last.plus(RESOLUTION) => *last = sent.max(*last),
+            _ => self.sent.extend([sent; 2]),
+        }
+        self.scheduled = intended;
+    }
+
+    /// Returns the time up to which no further operation can show a new stall.
+    pub(crate) const fn known_until(&self) -> Nanos {
+        self.scheduled
     }
 
     /// Returns how long the driver may have held a request that was sent, or a response that arrived, at `at`,
@@ -73,31 +81,6 @@ impl HarnessLag {
         let previous = previous.filter(|(until, _)| until.plus(CATCH_UP) >= at);
         let delays = previous.into_iter().chain(self.driver.get(interval));
         delays.map(|(_, delay)| *delay).max().unwrap_or_default() + self.clock_error
-    }
-
-    /// Builds the index from (scheduled, sent) pairs sorted by scheduled time.
-    fn new(operations: impl Iterator<Item = (Nanos, Nanos)>, is_coarse: bool) -> Self {
-        let mut late = Self {
-            is_coarse,
-            ..Self::default()
-        };
-        let mut last_send = Nanos(0);
-        for (intended, sent) in operations {
-            if sent.since(intended) >= STALL_THRESHOLD {
-                match late.stalls.last_mut() {
-                    Some((_, until)) if intended <= *until => *until = sent.max(*until),
-                    _ => late.stalls.push((last_send.min(intended), sent)),
-                }
-            }
-            last_send = last_send.max(sent);
-            match late.sent.last_mut() {
-                _ if !is_coarse => late.sent.push(sent),
-                Some(last) if sent <= last.plus(RESOLUTION) => *last = last_send,
-                _ => late.sent.extend([sent; 2]),
-            }
-        }
-        sort_nearly_sorted(&mut late.sent, |it| *it);
-        late
     }
 
     /// Returns how old an event recorded at `at` may be, based on stalls that delayed an operation and on the
@@ -115,7 +98,7 @@ impl HarnessLag {
         let next = self.sent.partition_point(|sent| *sent < at);
         let last_send = next.checked_sub(1).map(|index| self.sent[index]);
         let since_last_send = last_send.map_or(Duration::ZERO, |last_send| at.since(last_send));
-        let is_busy = self.is_coarse && next % 2 == 1;
+        let is_busy = next % 2 == 1;
         let most = if is_busy { RESOLUTION } else { UNDETECTED_MAX };
         Nanos::from_duration(since_last_send.min(most).max(self.known_lag_at(at))).0
     }
@@ -126,16 +109,19 @@ mod tests {
     use super::*;
     use crate::metrics::recovery::tests::at;
 
+    fn of_sends(sends: impl Iterator<Item = (Nanos, Nanos)>) -> HarnessLag {
+        let mut lag = HarnessLag::default();
+        sends.for_each(|(intended, sent)| lag.add_send(intended, sent));
+        lag
+    }
+
     /// One operation every 10 ms. Those due in a stall from 1000 to 1200 ms are sent when it ends.
     fn with_stall() -> HarnessLag {
-        HarnessLag::new(
-            (0..300).map(|n| {
-                let intended = at(n * 10 + 5);
-                let stalls = intended >= at(1000) && intended < at(1200);
-                (intended, if stalls { at(1200) } else { intended })
-            }),
-            false,
-        )
+        of_sends((0..300).map(|n| {
+            let intended = at(n * 10 + 5);
+            let stalls = intended >= at(1000) && intended < at(1200);
+            (intended, if stalls { at(1200) } else { intended })
+        }))
     }
 
     #[test]
@@ -167,18 +153,17 @@ mod tests {
 
     #[test]
     fn lag_within_timer_resolution_is_ignored() {
-        let late = HarnessLag::new((0..300).map(|n| (at(n * 10), at(n * 10 + 1))), false);
+        let late = of_sends((0..300).map(|n| (at(n * 10), at(n * 10 + 1))));
         assert!((0..3000).all(|recorded| late.known_lag_at(at(recorded)).is_zero()));
     }
 
     #[test]
     fn overlapping_stalls_are_merged() {
         // The second stall begins before the operations delayed by the first are sent.
-        let late = HarnessLag::new(
+        let late = of_sends(
             [(0, 0), (100, 300), (250, 500), (480, 500), (600, 600)]
                 .map(|(i, s)| (at(i), at(s)))
                 .into_iter(),
-            false,
         );
         assert_eq!(late.stalls, [(at(0), at(500))]);
         assert_eq!(late.known_lag_at(at(500)), Duration::from_millis(500));
@@ -196,18 +181,11 @@ mod tests {
     }
 
     #[test]
-    fn coarse_lag_is_at_most_the_resolution_higher() {
-        let sends = || {
-            (0..3000)
-                .filter(|ms| ms % 500 < 400)
-                .map(|ms| (at(ms), at(ms + ms % 2)))
-        };
-        let (exact, coarse) = (HarnessLag::new(sends(), false), HarnessLag::new(sends(), true));
-        assert_eq!(coarse.sent.len(), 12);
-        for ms in 0..4000 {
-            let least = exact.at(at(ms));
-            assert!((least..=least + at(5).0).contains(&coarse.at(at(ms))), "at {ms}");
-        }
+    fn close_sends_are_stored_as_one_interval() {
+        let sends = (0..3000).filter(|ms| ms % 500 < 400);
+        let late = of_sends(sends.map(|ms| (at(ms), at(ms + ms % 2))));
+        assert_eq!(late.sent.len(), 12);
+        assert_eq!([200, 450].map(|ms| late.at(at(ms))), [at(5).0, at(50).0]);
     }
 
     #[test]

@@ -4,11 +4,11 @@ use std::{ops::Range, time::Duration};
 
 use firedrill_core::base::{LookupMap, Nanos};
 
-use crate::{metrics::recovery::sample::Sample, window::SystemView};
+use crate::{metrics::recovery::sample::StoredSample, window::SystemView};
 
 /// For each recipient, the intervals in which it was paused or disconnected on purpose. A consumer group counts as held while
 /// any of its members is, because the system may have given the message to that member.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct HeldSessions(LookupMap<u64, Vec<Range<Nanos>>>);
 
 impl HeldSessions {
@@ -24,13 +24,13 @@ impl HeldSessions {
     ///
     /// That is nothing, unless the delivery was already slower than `limit` when the recipient stopped receiving. It then counts
     /// as failed at that time. A failed send says nothing either, or else the recipient would seem to have had only failures.
-    pub(crate) fn without_holds<'a>(&self, delivery: &Sample<'a>, limit: Duration) -> Option<Sample<'a>> {
+    pub(crate) fn without_holds(&self, delivery: &StoredSample, limit: Duration) -> Option<StoredSample> {
         let intervals = self.0.get(&delivery.session).into_iter().flatten();
         let met = intervals.filter(|it| delivery.intended < it.end && delivery.done >= it.start);
         match met.map(|it| it.start).min() {
             None => Some(*delivery),
             Some(start) if delivery.intended >= start.minus(limit) => None,
-            Some(start) => Some(Sample {
+            Some(start) => Some(StoredSample {
                 done: start,
                 ok: false,
                 ..*delivery

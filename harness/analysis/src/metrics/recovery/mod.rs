@@ -1,8 +1,8 @@
-//! Computes recovery metrics from a history.
+//! Measures the recovery from each fault. For example: after a leader kill, `send` was outside its baseline for 1.20 ± 0.02 s.
 //!
 //! Operations count at their *scheduled* time, so one scheduled during an outage belongs to it however late its retries
 //! succeed. [`Baseline`] defines normal behaviour, an [`Outage`] is an interval outside it, and [`episodes`] gives
-//! the reference times of each fault. [`rows`] produces one row per fault, flap and run, for each class, client group
+//! the reference times of each fault. There is one [`Row`] per fault, flap and run, for each class, client group
 //! and system.
 //!
 //! Every measurement carries an error bound and is rounded to match it.
@@ -30,14 +30,18 @@ mod stall;
 mod starvation;
 mod status;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod thinning;
 
 pub use baseline::Baseline;
+pub(crate) use collect::Collectors;
 pub use episode::{Episode, RUN, episodes};
 pub use gaps::ClientGaps;
 pub use outage::{BLIP_MAX, OPERATIONS_MIN, Outage};
-pub use recover::{SystemRecovery, THRESHOLDS, analyze_recovery, rows, rows_for_all_clients, rows_of};
+pub(crate) use recover::{RecoverySamples, analyze};
+pub use recover::{SystemRecovery, THRESHOLDS, rows_of};
 pub use row::Row;
-pub use sample::{ALL_CLIENTS, Sample, Sampler};
+pub use sample::ALL_CLIENTS;
+pub(crate) use sample::{Sampler, StoredSample, load_window};
 pub use status::sessions_series;
+pub(crate) use thinning::STRIDE;

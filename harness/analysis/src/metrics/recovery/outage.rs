@@ -16,7 +16,7 @@ use firedrill_core::base::Nanos;
 
 use crate::metrics::recovery::{
     baseline::Baseline,
-    sample::{Sample, count},
+    sample::{NEIGHBOURHOOD, Sample, count},
     thinning::{Totals, rank, rank_near},
 };
 
@@ -25,9 +25,6 @@ pub const OPERATIONS_MIN: usize = 10;
 
 /// The allowed probability that an edge lies outside its error bound.
 pub(crate) const MISS_PROBABILITY: f64 = 1e-4;
-
-/// How many operations on each side show what chance could do at a time.
-pub(crate) const NEIGHBOURHOOD: usize = 100;
 
 /// The interval over which the success ratio and the p99 are compared with the baseline.
 pub(crate) const WINDOW: Duration = Duration::from_secs(2);

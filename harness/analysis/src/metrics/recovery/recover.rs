@@ -1,6 +1,6 @@
 //! Builds the recovery table: one row per fault and one for the run, for each class, client group and system.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{LookupSet, Nanos},
@@ -12,15 +12,16 @@ use crate::{
         Measurement,
         recovery::{
             baseline::Baseline,
-            collect::{Collected, Subset, collect},
+            collect::Collected,
             episode::{Episode, RUN, episodes, start},
             full_recovery::{StatusPage, all_clear},
             gaps::Gaps,
+            harness_lag::HarnessLag,
             outage::{Outage, Outages, PrefixSums},
             replica_catch_up::{Commits, replica_catch_up},
             row::Row,
             row_builder::{RowBuilder, SharedMetrics, is_dense, is_in_proven_outage, tolerated, with_onsets},
-            sample::{ALL_CLIENTS, Members, Sampler, groups},
+            sample::{ALL_CLIENTS, Members},
             sample_index::SampleIndex,
             stall::Stalls,
             starvation::Series,
@@ -49,23 +50,6 @@ pub struct SystemRecovery {
     pub downtime: BTreeMap<Class, Vec<Outage>>,
 }
 
-/// Returns the rows of all systems.
-#[must_use]
-pub fn rows(history: &History) -> Vec<Row> {
-    history
-        .systems
-        .values()
-        .flat_map(|system| analyze_recovery(history, system).rows)
-        .collect()
-}
-
-/// Returns the rows of all systems for the group of all clients, which takes less time than [`rows`].
-#[must_use]
-pub fn rows_for_all_clients(history: &History) -> Vec<Row> {
-    let rows = |system| analyze(&Sampler::new(history, system), &[ALL_CLIENTS.to_owned()]).rows;
-    history.systems.values().flat_map(rows).collect()
-}
-
 /// Filters `rows` to one fault, all clients, and the classes that the plan's loads generate, including their deliveries.
 #[must_use]
 pub fn rows_of(history: &History, fault: &str, rows: impl IntoIterator<Item = Row>) -> Vec<Row> {
@@ -77,20 +61,28 @@ pub fn rows_of(history: &History, fault: &str, rows: impl IntoIterator<Item = Ro
         .collect()
 }
 
-/// Analyzes the recovery of one system. The rows for the whole run come first.
-#[must_use]
-pub fn analyze_recovery(history: &History, system: &SystemView) -> SystemRecovery {
-    analyze(&Sampler::new(history, system), &groups(system))
+/// All that the recovery metrics of one system need of its operations and deliveries.
+pub(crate) struct RecoverySamples {
+    pub(crate) harness_lag: HarnessLag,
+    pub(crate) collected: Vec<Collected>,
 }
 
-pub(crate) fn analyze(sampler: &Sampler<'_>, groups: &[String]) -> SystemRecovery {
-    let (history, system) = (sampler.history, sampler.system);
+/// Analyzes the recovery of one system. The rows for the whole run come first.
+///
+/// `latency_margin` is added to the latency limit of every baseline. It is zero, except to ask whether an overloaded host
+/// explains a slow recovery.
+pub(crate) fn analyze(
+    history: &History,
+    system: &SystemView,
+    samples: &RecoverySamples,
+    latency_margin: Duration,
+) -> SystemRecovery {
     let mut found = SystemRecovery::default();
     let episodes = episodes(history, system);
     let context = StatusContext {
         history,
         system,
-        harness_lag: &sampler.harness_lag,
+        harness_lag: &samples.harness_lag,
     };
     let (mut reports, commits, page) = (Elections::of(&context), Commits::of(system), StatusPage::of(system));
     let of_system = |episode: &Episode| {
@@ -122,34 +114,36 @@ pub(crate) fn analyze(sampler: &Sampler<'_>, groups: &[String]) -> SystemRecover
             parts.entry(whole).or_default().extend(positions.get(fault.id.as_str()));
         }
     }
-    let members: Vec<Members> = groups.iter().map(|group| Members::of(system, group)).collect();
-    let mut subsets = Vec::new();
-    for (group, members) in groups.iter().zip(&members) {
-        subsets.extend(sampler.classes.iter().map(|&class| Subset { class, group, members }));
+    for collected in &samples.collected {
+        let members = &Members::of(system, &collected.group);
+        let mut sessions = OpenSessions::new(members);
+        let of_group = |(episode, shared): (&Episode, &SharedMetrics)| SharedMetrics {
+            sessions_back: sessions_back(&context, &mut sessions, episode, episode.heal()),
+            ..*shared
+        };
+        let shared = episodes.iter().zip(&shared).map(of_group);
+        let baseline = collected.baseline.map(|it| it.slower_by(latency_margin));
+        let subset = Subset {
+            collected,
+            members,
+            baseline,
+        };
+        let rows = rows_of_subset(&context, (&episodes, &starts), shared, subset, &mut found);
+        found.rows.extend(rows.iter().map(|row| aggregate(&parts, row, &rows)));
     }
-    // Complete samples are held for one subset at a time. Thinned ones take one pass over each table.
-    let delivers = |it: &Subset<'_>| it.class == Class::Deliver;
-    subsets.sort_by_key(delivers);
-    for batch in subsets.chunk_by(|a, b| sampler.is_long && delivers(a) == delivers(b)) {
-        let collected = batch.iter().zip(collect(sampler, &episodes, batch));
-        for (subset, collected) in collected.filter(|it| !it.1.samples.is_empty()) {
-            let mut sessions = OpenSessions::new(subset.members);
-            let of_group = |(episode, shared): (&Episode, &SharedMetrics)| SharedMetrics {
-                sessions_back: sessions_back(&context, &mut sessions, episode, episode.heal()),
-                ..*shared
-            };
-            let shared = episodes.iter().zip(&shared).map(of_group);
-            let rows = rows_of_subset(&context, (&episodes, &starts), shared, *subset, collected, &mut found);
-            found.rows.extend(rows.iter().map(|row| aggregate(&parts, row, &rows)));
-        }
-    }
-    let order: Vec<&str> = sampler.classes.iter().map(|class| class.name()).collect();
     found.rows.sort_by_cached_key(|row| {
         let episode_index = positions.get(row.fault.as_str());
-        let class = order.iter().position(|name| *name == row.class);
+        let class = Class::named(row.class);
         (episode_index, class, row.group != ALL_CLIENTS, row.group.clone())
     });
     found
+}
+
+/// One class as one client group saw it.
+struct Subset<'a> {
+    collected: &'a Collected,
+    members: &'a Members,
+    baseline: Option<Baseline>,
 }
 
 /// Returns one row for each episode. For the group of all clients, also adds the baseline and outages to `found`.
@@ -157,16 +151,15 @@ fn rows_of_subset(
     context: &StatusContext<'_>,
     (episodes, starts): (&[Episode], &[Nanos]),
     shared: impl Iterator<Item = SharedMetrics>,
-    Subset { class, group, members }: Subset<'_>,
-    Collected {
-        samples,
-        totals,
+    Subset {
+        collected,
+        members,
         baseline,
-        backlog,
-    }: Collected<'_>,
+    }: Subset<'_>,
     found: &mut SystemRecovery,
 ) -> Vec<Row> {
-    let history = context.history;
+    let (history, class, group) = (context.history, collected.class, collected.group.as_str());
+    let (samples, totals) = collected.thinned.resolve(context.system);
     let stable_for = history.stable_for();
     // A surge can make an episode dense on average. An outage in its quiet parts must still be found.
     let extends = class.info().trigger != Trigger::Connection
@@ -198,7 +191,7 @@ fn rows_of_subset(
         members,
         index: SampleIndex::new(&samples),
         users: users.len(),
-        backlog,
+        backlog: collected.backlog.as_ref(),
         unevaluated: sums.as_ref().map(PrefixSums::unevaluated).unwrap_or_default(),
         tolerated: tolerated.unwrap_or_default(),
         stalls: baseline

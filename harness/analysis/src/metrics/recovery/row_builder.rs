@@ -50,7 +50,7 @@ pub(crate) struct RowBuilder<'a> {
     /// The number of sessions, excluding probes.
     pub(crate) users: usize,
     /// Only deliveries have one.
-    pub(crate) backlog: Option<Backlog>,
+    pub(crate) backlog: Option<&'a Backlog>,
     pub(crate) baseline: Option<Baseline>,
     pub(crate) outages: Option<Outages>,
     pub(crate) series: &'a Series<'a>,
@@ -322,7 +322,7 @@ impl RowBuilder<'_> {
             second_dip: self.second_dip(episode, slices.as_deref(), resolved),
             lost_user_seconds: self.lost(episode, slices.as_deref(), resolved),
             goodput: goodput(self.history, episode, &self.index, self.baseline),
-            amplification: amplification(self.context, self.class, self.members, self.samples, episode),
+            amplification: amplification(self.class, self.samples, episode),
             bound_ms: 0.0,
             bounds_ms: BTreeMap::new(),
             intervals_ms: BTreeMap::new(),
@@ -798,7 +798,7 @@ impl RowBuilder<'_> {
         if self.class != Class::Deliver {
             return Measurement::None;
         }
-        drained(self.context, episode, self.members, self.backlog.as_ref())
+        drained(self.context, episode, self.members, self.backlog)
     }
 
     /// Returns how much downtime the episode may have outside its outages, in small interruptions and short stalls.

@@ -1,22 +1,27 @@
 //! Converts operations and deliveries to the samples from which metrics are computed.
+//!
+//! A sample is one operation as its user saw it. For example, a send that was scheduled for 5.0 s, failed once and was
+//! acknowledged at 5.3 s is one successful sample with a latency of 300 ms.
 
-use std::{collections::BTreeSet, ops::Range, time::Duration};
+use std::{collections::VecDeque, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupSet, Nanos},
-    history::{Class, Trigger},
+    history::Class,
 };
 
 use crate::{
     metrics::recovery::harness_lag::{HarnessLag, lag},
-    window::{Delivery, History, LogicalOp, Name, SystemView},
+    window::{Delivery, History, Input, LogicalOp, Name, SystemView},
 };
 
 /// The name of the group that contains all clients.
 pub const ALL_CLIENTS: &str = "all";
 
-/// Up to this many operations and arrivals, the samples of a system are not thinned.
-pub(crate) const EXACT_MAX: u64 = 1 << 20;
+/// How many operations on each side show what chance could do at a time.
+pub(crate) const NEIGHBOURHOOD: usize = 100;
+/// A shard that gets no operation for this many of its usual intervals is idle.
+pub(crate) const IDLE_SPACINGS: u32 = 20;
 
 /// An `Option<Nanos>` of half the size.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -36,27 +41,32 @@ impl From<Option<Nanos>> for OptionalTime {
     }
 }
 
-/// One operation as its user experienced it.
+/// A sample whose names are borrowed from its system. The statistics read this form.
+pub(crate) type Sample<'a> = SampleOf<&'a Name>;
+/// A sample whose names are given by their [`Name::id`], so that it can be kept while the history grows.
+pub(crate) type StoredSample = SampleOf<u32>;
+
+/// One operation as its user experienced it. `N` is the type of a name.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Sample<'a> {
+pub(crate) struct SampleOf<N> {
     /// The scheduled send time.
-    pub intended: Nanos,
+    pub(crate) intended: Nanos,
     /// When the deciding attempt was sent.
-    pub sent: Nanos,
+    pub(crate) sent: Nanos,
     /// When it completed, or the end of the history if it never did.
-    pub done: Nanos,
+    pub(crate) done: Nanos,
     /// Whether it succeeded.
-    pub ok: bool,
+    pub(crate) ok: bool,
     /// Its session.
-    pub session: u64,
+    pub(crate) session: u64,
     /// The shard that it depended on.
-    pub shard: &'a Name,
+    pub(crate) shard: N,
     /// Whether the probe sent it.
-    pub probe: bool,
+    pub(crate) probe: bool,
     /// The log that it writes to, if any. This stays the same across a handoff to another shard.
-    pub log: Option<&'a Name>,
+    pub(crate) log: Option<N>,
     /// The node that it was first sent to or, for a delivery, that acknowledged the message.
-    pub node: Option<&'a Name>,
+    pub(crate) node: Option<N>,
     /// Since when it waited for the system: its first attempt or, for a delivery, the acknowledgement.
     pub(crate) waiting_since: OptionalTime,
     /// When its client first saw an error, even if a retry succeeded.
@@ -64,18 +74,141 @@ pub struct Sample<'a> {
     /// When its client last saw one. For a delivery of a retried message, at the latest its acknowledgement.
     pub(crate) last_error: OptionalTime,
     /// The harness's lag in sending the first attempt or in recording the outcome.
-    pub lag: Duration,
+    pub(crate) lag: Duration,
     /// The number of attempts. It is 1 for a delivery.
     pub(crate) attempts: u16,
     /// How many of all earlier samples [`crate::metrics::recovery::thinning`] has dropped.
     pub(crate) dropped: u32,
 }
 
-impl Sample<'_> {
+impl<N: Copy> SampleOf<N> {
     /// Returns the user-visible latency, measured from the scheduled time.
-    #[must_use]
-    pub const fn latency(&self) -> Duration {
+    pub(crate) const fn latency(&self) -> Duration {
         self.done.since(self.intended)
+    }
+
+    /// Returns the series of the operation, from the narrowest to the widest.
+    pub(crate) fn keys(&self) -> [Option<Key<N>>; KINDS] {
+        [
+            self.log.zip(self.node).map(|(log, node)| Key::Path(log, node)),
+            self.log.map(Key::Log),
+            Some(Key::Session(self.session)),
+            self.node.map(Key::Node),
+            (!self.probe).then_some(Key::Load(self.shard)),
+            Some(Key::Shard(self.shard)),
+        ]
+    }
+}
+
+impl StoredSample {
+    /// Looks up the sample's names.
+    pub(crate) fn resolve<'a>(&self, system: &'a SystemView) -> Sample<'a> {
+        Sample {
+            intended: self.intended,
+            sent: self.sent,
+            done: self.done,
+            ok: self.ok,
+            session: self.session,
+            shard: system.name(self.shard),
+            probe: self.probe,
+            log: self.log.map(|id| system.name(id)),
+            node: self.node.map(|id| system.name(id)),
+            waiting_since: self.waiting_since,
+            first_error: self.first_error,
+            last_error: self.last_error,
+            lag: self.lag,
+            attempts: self.attempts,
+            dropped: self.dropped,
+        }
+    }
+
+    /// Returns the sample of an operation. Its `lag` is only that of sending the first attempt.
+    pub(crate) fn of_operation(operation: &LogicalOp<'_>) -> Self {
+        Self {
+            intended: operation.intended,
+            sent: operation.decided_sent,
+            done: operation.done,
+            ok: operation.served(),
+            session: operation.session,
+            shard: operation.shard.id(),
+            probe: operation.probe,
+            log: operation.log.map(Name::id),
+            node: operation.node.map(Name::id),
+            waiting_since: Some(operation.sent).into(),
+            first_error: operation.first_error.into(),
+            last_error: operation.last_error.into(),
+            lag: lag(operation).unwrap_or_default(),
+            attempts: u16::try_from(operation.attempts).unwrap_or(u16::MAX),
+            dropped: 0,
+        }
+    }
+
+    /// Returns the sample of a delivery. Its `lag` is only that of sending the message. An undelivered message fails at the
+    /// end of the history if it was due, and otherwise when its send ended.
+    pub(crate) fn of_delivery(history: &History, delivery: &Delivery<'_>) -> Self {
+        let item = &delivery.item;
+        let given_up = if delivery.is_due() {
+            history.ended
+        } else {
+            item.finished
+        };
+        Self {
+            intended: item.intended,
+            sent: item.intended,
+            done: delivery.delivered.unwrap_or(given_up),
+            ok: delivery.delivered.is_some(),
+            session: delivery.session,
+            shard: item.shard.id(),
+            probe: item.probe,
+            log: Some(item.log.id()),
+            node: item.acked_by.map(Name::id),
+            waiting_since: item.acked.into(),
+            first_error: OptionalTime::NONE,
+            last_error: item.acked.filter(|_| item.attempts > 1).into(),
+            lag: item.sent.since(item.intended),
+            attempts: 1,
+            dropped: 0,
+        }
+    }
+
+    /// Adds the driver's delay to the `lag`, or replaces it with the lag in recording the outcome if that is longer.
+    fn with_lag(self, harness_lag: &HarnessLag, first_sent: Nanos) -> Self {
+        let driver_delay = harness_lag.driver_delay_at(first_sent).min(self.done.since(first_sent));
+        let record_lag = harness_lag.known_lag_at(self.done).min(self.latency());
+        Self {
+            lag: record_lag.max(self.lag + driver_delay),
+            ..self
+        }
+    }
+}
+
+/// What the operations of a series have in common.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Key<N> {
+    Log(N),
+    Session(u64),
+    Node(N),
+    /// A shard's operations other than the probe's.
+    Load(N),
+    /// A log's operations through one node.
+    Path(N, N),
+    Shard(N),
+}
+
+/// The number of kinds of [`Key`].
+pub(crate) const KINDS: usize = 6;
+
+impl Key<u32> {
+    /// Looks up the key's names.
+    pub(crate) fn resolve(self, system: &SystemView) -> Key<&Name> {
+        match self {
+            Self::Log(log) => Key::Log(system.name(log)),
+            Self::Session(session) => Key::Session(session),
+            Self::Node(node) => Key::Node(system.name(node)),
+            Self::Load(shard) => Key::Load(system.name(shard)),
+            Self::Path(log, node) => Key::Path(system.name(log), system.name(node)),
+            Self::Shard(shard) => Key::Shard(system.name(shard)),
+        }
     }
 }
 
@@ -83,14 +216,6 @@ impl Sample<'_> {
 #[expect(clippy::cast_precision_loss, reason = "operation counts are far below 2^52")]
 pub(crate) const fn count(number: usize) -> f64 {
     number as f64
-}
-
-/// Returns the group of all clients, followed by each labelled client group.
-pub(crate) fn groups(system: &SystemView) -> Vec<String> {
-    let labels: BTreeSet<&String> = system.session_groups.values().flatten().collect();
-    std::iter::once(ALL_CLIENTS.to_owned())
-        .chain(labels.into_iter().cloned())
-        .collect()
 }
 
 /// The sessions of one client group. `None` stands for all sessions.
@@ -118,140 +243,61 @@ pub(crate) fn load_window(history: &History) -> Range<Nanos> {
     from.unwrap_or_default()..history.load_end()
 }
 
-/// Converts the operations and deliveries of one system to samples.
-#[derive(Debug)]
-pub struct Sampler<'a> {
-    pub(crate) history: &'a History,
-    pub(crate) system: &'a SystemView,
+/// Converts the finished operations and deliveries of one system to samples.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sampler {
     pub(crate) harness_lag: HarnessLag,
-    /// The classes that have operations during the load. Excludes those that serve the checkers, which are too few for a
-    /// baseline.
-    pub(crate) classes: BTreeSet<Class>,
-    /// Whether the system has too many samples to hold them all.
-    pub(crate) is_long: bool,
+    /// The lag at an operation's end shows only in the operations that were scheduled then, so it waits for those.
+    waiting: VecDeque<(Class, StoredSample)>,
+    ready: Vec<(Class, StoredSample)>,
 }
 
-impl<'a> Sampler<'a> {
-    /// Estimates the harness's lag, which takes one pass over the operations.
-    #[must_use]
-    pub fn new(history: &'a History, system: &'a SystemView) -> Self {
-        Self::with_limit(history, system, EXACT_MAX)
-    }
-
-    pub(crate) fn with_limit(history: &'a History, system: &'a SystemView, exact_max: u64) -> Self {
-        let (load, is_long) = (load_window(history), system.len() > exact_max);
-        let (mut classes, mut previous) = (BTreeSet::new(), None);
-        let operations = system.operations().inspect(|it| {
-            if load.contains(&it.intended) && previous.replace(it.class) != Some(it.class) {
-                classes.insert(it.class);
+impl Sampler {
+    /// Returns the samples that are complete after `input`. Those of each class are in the order of `intended`.
+    pub(crate) fn observe(
+        &mut self,
+        history: &History,
+        system: &SystemView,
+        input: &Input<'_>,
+    ) -> &[(Class, StoredSample)] {
+        self.ready.clear();
+        self.harness_lag.add_delays(system);
+        match input {
+            Input::Operations(operations) => {
+                for operation in *operations {
+                    if let Some(lag) = lag(operation) {
+                        self.harness_lag
+                            .add_send(operation.intended, operation.intended.plus(lag));
+                    }
+                    self.waiting
+                        .push_back((operation.class, StoredSample::of_operation(operation)));
+                }
+                self.release(self.harness_lag.known_until());
             }
-        });
-        let harness_lag = HarnessLag::of(system, operations, is_long);
-        classes.retain(|class| class.info().trigger != Trigger::Check);
-        classes.extend(system.deliveries_in(load).next().map(|_| Class::Deliver));
-        Self {
-            history,
-            system,
-            harness_lag,
-            classes,
-            is_long,
+            Input::Deliveries(deliveries) => {
+                let sample = |it| StoredSample::of_delivery(history, it).with_lag(&self.harness_lag, it.item.sent);
+                self.ready
+                    .extend(deliveries.iter().map(|it| (Class::Deliver, sample(it))));
+            }
+            Input::End => self.release(Nanos(u64::MAX)),
+            _ => {}
         }
+        &self.ready
     }
 
-    /// Returns the samples of `class` by the clients in `group` that were scheduled both during the load and in
-    /// `intended`, in that order.
-    pub fn samples(
-        &self,
-        class: Class,
-        group: &str,
-        intended: Range<Nanos>,
-    ) -> Box<dyn Iterator<Item = Sample<'a>> + '_> {
-        let (load, members) = (load_window(self.history), Members::of(self.system, group));
-        let from = intended.start.max(load.start);
-        let intended = from..intended.end.min(load.end).max(from);
-        if class == Class::Deliver {
-            let deliveries = self.system.deliveries_in(intended);
-            let own = deliveries.filter(move |it| members.contains(it.session));
-            return Box::new(own.map(|it| self.of_delivery(&it)));
-        }
-        let operations = self.system.operations_in(intended);
-        let own = operations.filter(move |it| it.class == class && members.contains(it.session));
-        Box::new(own.map(|it| self.of_operation(&it)))
-    }
-
-    /// Passes the deliveries, or else the operations, of the `wanted` classes and sessions to `visit`.
-    pub(crate) fn scan(
-        &self,
-        deliveries: bool,
-        intended: Range<Nanos>,
-        wanted: impl Fn(Class, u64) -> bool,
-        mut visit: impl FnMut(Class, &Sample<'a>),
-    ) {
-        if deliveries {
-            let all = self.system.deliveries_in(intended);
-            all.filter(|it| wanted(Class::Deliver, it.session))
-                .for_each(|it| visit(Class::Deliver, &self.of_delivery(&it)));
-        } else {
-            let all = self.system.operations_in(intended);
-            all.filter(|it| wanted(it.class, it.session))
-                .for_each(|it| visit(it.class, &self.of_operation(&it)));
-        }
-    }
-
-    fn of_operation(&self, it: &LogicalOp<'a>) -> Sample<'a> {
-        let driver_delay = self.harness_lag.driver_delay_at(it.sent).min(it.done.since(it.sent));
-        let record_lag = self.harness_lag.known_lag_at(it.done).min(it.latency());
-        Sample {
-            intended: it.intended,
-            sent: it.decided_sent,
-            done: it.done,
-            ok: it.served(),
-            session: it.session,
-            shard: it.shard,
-            probe: it.probe,
-            log: it.log,
-            node: it.node,
-            waiting_since: Some(it.sent).into(),
-            first_error: it.first_error.into(),
-            last_error: it.last_error.into(),
-            lag: record_lag.max(lag(it).unwrap_or_default() + driver_delay),
-            attempts: u16::try_from(it.attempts).unwrap_or(u16::MAX),
-            dropped: 0,
-        }
-    }
-
-    /// An undelivered message fails at the end of the history if it was due, and otherwise when its send ended.
-    fn of_delivery(&self, delivery: &Delivery<'a>) -> Sample<'a> {
-        let item = &delivery.item;
-        let done = match delivery.delivered {
-            Some(shown) => shown,
-            None if delivery.is_due() => self.history.ended,
-            None => item.finished,
-        };
-        let record_lag = self.harness_lag.known_lag_at(done).min(done.since(item.intended));
-        let driver_delay = self.harness_lag.driver_delay_at(item.sent).min(done.since(item.sent));
-        Sample {
-            intended: item.intended,
-            sent: item.intended,
-            done,
-            ok: delivery.delivered.is_some(),
-            session: delivery.session,
-            shard: item.shard,
-            probe: item.probe,
-            log: Some(item.log),
-            node: item.acked_by,
-            waiting_since: item.acked.into(),
-            first_error: OptionalTime::NONE,
-            last_error: item.acked.filter(|_| item.attempts > 1).into(),
-            lag: record_lag.max(item.sent.since(item.intended) + driver_delay),
-            attempts: 1,
-            dropped: 0,
-        }
+    fn release(&mut self, until: Nanos) {
+        let count = self.waiting.iter().take_while(|(_, it)| it.done <= until).count();
+        self.ready.extend(self.waiting.drain(..count).map(|(class, it)| {
+            let first_sent = it.waiting_since.get().unwrap_or(it.sent);
+            (class, it.with_lag(&self.harness_lag, first_sent))
+        }));
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -275,10 +321,17 @@ mod tests {
         let mut events = script.events();
         // The held messages arrive a little after the ping is answered.
         events.extend([delay(0, 5000, 0), delay(5000, 5650, 650)]);
-        let history = History::new(script.header(), events);
-        let sampler = Sampler::new(&history, &history.systems["main"]);
-        let mut samples = sampler.samples(Class::Deliver, ALL_CLIENTS, Nanos(0)..history.ended);
-        let held = samples.find(|it| it.intended > Nanos::from_millis(5000));
+        let (mut sampler, mut samples) = (Sampler::default(), Vec::new());
+        crate::window::HistoryBuilder::fold(script.header(), events, &mut |history, system, inputs| {
+            inputs
+                .iter()
+                .for_each(|it| samples.extend_from_slice(sampler.observe(history, system, it)));
+        });
+        let mut deliveries = samples
+            .iter()
+            .filter(|(class, _)| *class == Class::Deliver)
+            .map(|(_, it)| it);
+        let held = deliveries.find(|it| it.intended > Nanos::from_millis(5000));
         assert_eq!(held.unwrap().lag, Duration::from_millis(650));
     }
 

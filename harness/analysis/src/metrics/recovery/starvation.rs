@@ -8,16 +8,19 @@ use std::{cell::LazyCell, cmp::Reverse, collections::BTreeMap, ops::Range, ptr, 
 
 use firedrill_core::base::{LookupMap, Nanos, millis, sort_nearly_sorted};
 
-use crate::metrics::{
-    Measurement,
-    recovery::{
-        baseline::Baseline,
-        episode::Episode,
-        gaps::{IDLE_SPACINGS, is_affected, is_watched},
-        outage::{BLIP_MAX, MISS_PROBABILITY, NEIGHBOURHOOD, Outage, UPTIME_MIN, following, until_served},
-        sample::{Sample, count},
-        thinning::Totals,
+use crate::{
+    metrics::{
+        Measurement,
+        recovery::{
+            baseline::Baseline,
+            episode::Episode,
+            gaps::{is_affected, is_watched},
+            outage::{BLIP_MAX, MISS_PROBABILITY, Outage, UPTIME_MIN, following, until_served},
+            sample::{IDLE_SPACINGS, KINDS, Key, NEIGHBOURHOOD, Sample, count},
+            thinning::Totals,
+        },
     },
+    window::Name,
 };
 
 /// The operations of other series, on each side of an operation, that show how the shard fared at that time. If
@@ -33,43 +36,16 @@ const GENERAL_MIN: f64 = 0.9;
 /// This many operations that wait at once are steady traffic.
 const STEADY_MIN: usize = 4;
 
-/// What the operations of a series have in common.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Key<'a> {
-    Log(&'a str),
-    Session(u64),
-    Node(&'a str),
-    /// A shard's operations other than the probe's.
-    Load(&'a str),
-    /// A log's operations through one node.
-    Path(&'a str, &'a str),
-    Shard(&'a str),
-}
-
-/// The number of kinds of [`Key`].
-const KINDS: usize = 6;
-/// The position of [`Key::Shard`] in [`keys`].
+/// The position of [`Key::Shard`] in [`Sample::keys`].
 const SHARD_KIND: usize = KINDS - 1;
-
-/// Returns the series of an operation, from the narrowest to the widest.
-pub(crate) fn keys<'a>(sample: &Sample<'a>) -> [Option<Key<'a>>; KINDS] {
-    [
-        sample.log.zip(sample.node).map(|(log, node)| Key::Path(log, node)),
-        sample.log.map(|log| Key::Log(log)),
-        Some(Key::Session(sample.session)),
-        sample.node.map(|node| Key::Node(node)),
-        (!sample.probe).then(|| Key::Load(sample.shard)),
-        Some(Key::Shard(sample.shard)),
-    ]
-}
 
 /// Stands for a series that an operation does not have.
 const NO_SERIES: u32 = u32::MAX;
 
-/// Numbers the series. Returns the key and kind of each, and the series of each sample as [`keys`] orders them.
-fn number_series<'a>(samples: &[Sample<'a>]) -> (Vec<(Key<'a>, usize)>, Vec<[u32; KINDS]>) {
+/// Numbers the series. Returns the key and kind of each, and the series of each sample as [`Sample::keys`] orders them.
+fn number_series<'a>(samples: &[Sample<'a>]) -> (Vec<(Key<&'a Name>, usize)>, Vec<[u32; KINDS]>) {
     let (mut series, mut numbers, mut known) = (Vec::new(), LookupMap::default(), LookupMap::default());
-    let mut number = |key: Option<Key<'a>>, kind| {
+    let mut number = |key: Option<Key<&'a Name>>, kind| {
         let Some(key) = key else { return NO_SERIES };
         *numbers.entry(key).or_insert_with(|| {
             series.push((key, kind));
@@ -80,7 +56,7 @@ fn number_series<'a>(samples: &[Sample<'a>]) -> (Vec<(Key<'a>, usize)>, Vec<[u32
         // Addresses hash faster than texts, and few combinations of them occur.
         let names = [Some(sample.shard), sample.log, sample.node].map(|it| it.map(ptr::from_ref));
         *known.entry((names, sample.probe, sample.session)).or_insert_with(|| {
-            let keys = keys(sample);
+            let keys = sample.keys();
             std::array::from_fn(|kind| number(keys[kind], kind))
         })
     };
@@ -252,7 +228,7 @@ impl<'a> Series<'a> {
         let held = Flags::new(samples, (&series, all.len()), &shards, |s| baseline.is_held(s));
         let bad = Flags::new(samples, (&series, all.len()), &shards, |s| baseline.is_bad(s));
         let [mut bad_runs, mut held_runs] = [(); 2].map(|()| vec![Vec::new(); all.len()]);
-        let total = |key: &Key<'a>, indexes: &[usize]| {
+        let total = |key: &Key<&'a Name>, indexes: &[usize]| {
             let time = |position: usize| samples[indexes[position]].intended;
             let kept = (indexes.len(), time(indexes.len() - 1).since(time(0)));
             totals.series.get(key).copied().unwrap_or(kept)
@@ -329,8 +305,8 @@ struct OneSeries<'a, 'b> {
     /// The series of each sample, and the number of this one.
     series: &'b [[u32; KINDS]],
     number: u32,
-    key: Key<'a>,
-    /// The position of `key` in [`keys`].
+    key: Key<&'a Name>,
+    /// The position of `key` in [`Sample::keys`].
     kind: usize,
     /// The indexes of its own samples.
     indexes: Vec<usize>,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use firedrill_core::{
     base::{Nanos, RngStreams, millis},
     history::{
-        ClockError, Event, FaultChange, NodeStatus, Observed, SessionChange, build,
+        ClockError, Event, FaultChange, Header, NodeStatus, Observed, SessionChange, build,
         synthetic::{Effect, OutageSpec, Script},
     },
 };
@@ -14,14 +14,30 @@ use rand::Rng as _;
 
 use crate::{
     metrics::{
-        Measurement,
-        recovery::{Episode, Row, Sample, rows},
+        Measurement, Metrics, MetricsFold,
+        recovery::{Episode, Row, sample::Sample},
     },
-    window::History,
+    window::{History, HistoryBuilder},
 };
 
 mod shapes;
 mod thinning;
+
+/// Returns the finished history of `events`, and its metrics.
+pub(crate) fn measure(header: Header, events: Vec<Event>) -> (History, Metrics) {
+    let mut fold = MetricsFold::default();
+    let history = HistoryBuilder::fold(header, events, &mut |history, system, inputs| {
+        fold.observe(history, system, inputs)
+    });
+    let metrics = fold.finish(&history);
+    (history, metrics)
+}
+
+pub(crate) fn rows(header: Header, events: Vec<Event>) -> Vec<Row> {
+    let (history, metrics) = measure(header, events);
+    let systems = metrics.recovery(&history, Duration::ZERO).into_values();
+    systems.flat_map(|it| it.rows).collect()
+}
 
 pub(crate) const fn at(ms: u64) -> Nanos {
     Nanos::from_millis(ms)
@@ -85,7 +101,7 @@ fn assert_within_bound(measurement: &Measurement, truth_ms: f64, what: &str) {
 
 #[test]
 fn run_without_faults_has_no_impact() {
-    let rows = rows(&History::new(Script::default().header(), Script::default().events()));
+    let rows = rows(Script::default().header(), Script::default().events());
     for class in ["send", "deliver"] {
         let row = row(&rows, "run", class, "all");
         assert_eq!(row.time_to_impact_ms, Measurement::None);
@@ -110,7 +126,7 @@ fn clock_error_of_a_generator_widens_the_bounds() {
             at: script.load_end,
             error_ns: at(error_ms).0,
         }));
-        let rows = rows(&History::new(script.header(), events));
+        let rows = rows(script.header(), events);
         let row = row(&rows, "run", "send", "all");
         [&row.time_to_recover_ms, &row.worst_gap_ms].map(|it| it.bound().unwrap())
     };
@@ -128,7 +144,7 @@ fn each_fault_is_measured_from_its_own_start() {
         ],
         ..Script::default()
     };
-    let rows = rows(&History::new(script.header(), script.events()));
+    let rows = rows(script.header(), script.events());
     for (fault, truth) in [("1-kill", 1000.0), ("2-kill", 500.0)] {
         assert_within_bound(&row(&rows, fault, "send", "all").time_to_recover_ms, truth, fault);
     }
@@ -156,7 +172,7 @@ fn after_a_surge(from_ms: u64, to_ms: u64) -> Row {
         Event::Op(op) => op.intended < at(6000) || (!op.probe && seconds.insert(op.intended.0 / 1_000_000_000)),
         _ => true,
     });
-    row(&rows(&History::new(script.header(), events)), "run", "send", "all").clone()
+    row(&rows(script.header(), events), "run", "send", "all").clone()
 }
 
 #[test]
@@ -182,7 +198,7 @@ fn outage_that_outlasts_run_never_recovers() {
     };
     let mut events = script.events();
     events.retain(|e| !matches!(e, Event::Fault(f) if matches!(f.change, FaultChange::Healed { .. })));
-    let rows = rows(&History::new(script.header(), events));
+    let rows = rows(script.header(), events);
     let row = row(&rows, "1-kill", "send", "all");
     assert_eq!(row.time_to_recover_ms, Measurement::Never);
     assert_eq!(row.time_to_first_success_ms, Measurement::Never);
@@ -207,7 +223,7 @@ fn reconnects_count_until_the_fence() {
             events.push(build::session_event(at, user, 0, build::connected(2, 0)));
         }
         events.sort_by_key(Event::at);
-        let rows = rows(&History::new(script.header(), events));
+        let rows = rows(script.header(), events);
         row(&rows, "1-kill", "send", "all").sessions_back_after_heal_ms
     };
     assert_within_bound(
@@ -244,7 +260,7 @@ fn sessions_are_back_without_the_last_percent_and_despite_a_stall() {
             ]);
         }
         events.sort_by_key(Event::at);
-        let rows = rows(&History::new(script.header(), events));
+        let rows = rows(script.header(), events);
         row(&rows, "1-kill", "send", "all").sessions_back_after_heal_ms
     };
     assert_within_bound(&sessions_back(1), 450.0, "one late session");
@@ -273,7 +289,7 @@ fn catch_up_ignores_node_whose_replica_moved() {
     }
     events.extend(left);
     events.sort_by_key(Event::at);
-    let rows = rows(&History::new(script.header(), events));
+    let rows = rows(script.header(), events);
     let redundant = &row(&rows, "1-kill", "send", "all").replica_catch_up_ms;
     assert_within_bound(redundant, 0.0, "the new replicas were there before the heal");
 }
@@ -286,7 +302,7 @@ fn too_few_operations_are_unresolved() {
         outages: vec![OutageSpec::ms(5000, 6000, Effect::Refuse)],
         ..Script::default()
     };
-    let rows = rows(&History::new(script.header(), script.events()));
+    let rows = rows(script.header(), script.events());
     assert_eq!(
         row(&rows, "1-kill", "send", "all").time_to_recover_ms,
         Measurement::Unresolved
@@ -295,7 +311,7 @@ fn too_few_operations_are_unresolved() {
 
 #[test]
 fn groups_have_their_own_rows() {
-    let rows = rows(&History::new(Script::default().header(), Script::default().events()));
+    let rows = rows(Script::default().header(), Script::default().events());
     assert!(rows.iter().any(|r| r.group == "zone:east" && r.class == "deliver"));
     assert!(rows.iter().any(|r| r.group == "zone:west" && r.class == "send"));
 }
@@ -382,7 +398,7 @@ fn case(number: u64) -> Case {
 fn calibrate(numbers: std::ops::Range<u64>) {
     for number in numbers {
         let case = case(number);
-        let rows = rows(&History::new(case.script.header(), case.script.events()));
+        let rows = rows(case.script.header(), case.script.events());
         let row = row(&rows, "1-kill", "send", "all");
         let name = &case.name;
         let flaps = case.script.outages[0].on_off.is_some();

@@ -1,10 +1,10 @@
-//! Thins the samples of a long history to those that decide the metrics.
+//! Thins the samples, as they come, to those that decide the metrics. Of a calm second with 25,000 samples, about ten are kept.
 //!
-//! A sample is *notable* if it failed or took longer than the normal latency. An *edge* is a time from or
+//! A sample is *abnormal* if it failed or took longer than the normal latency. An *edge* is a time from or
 //! to which a metric counts. These samples are kept:
 //!
-//! - all notable ones, all that were retried and all probes;
-//! - those near an edge, and near the times at which a notable one was scheduled, began to wait and was served;
+//! - all abnormal ones, all that were retried and all probes;
+//! - those near an edge, and near the times at which an abnormal one was scheduled, began to wait and was served;
 //! - at those times, the previous and the next one of each of its series, so that distant ones do not look consecutive;
 //! - both ends of each pause on a shard, each session's slowest between two edges, and one every [`STRIDE`].
 //!
@@ -21,17 +21,14 @@ use firedrill_core::base::{LookupMap, Nanos};
 use crate::{
     metrics::recovery::{
         baseline::{Baseline, default_limit},
-        gaps::IDLE_SPACINGS,
-        outage::NEIGHBOURHOOD,
-        sample::Sample,
-        starvation::{Key, keys},
+        sample::{IDLE_SPACINGS, Key, NEIGHBOURHOOD, Sample, StoredSample},
     },
-    window::Name,
+    window::{Name, SystemView},
 };
 
 /// The longest time without a kept sample. Counts in between are interpolated.
-const STRIDE: Duration = Duration::from_millis(100);
-/// The operations that are kept on a shard before and after a notable one.
+pub(crate) const STRIDE: Duration = Duration::from_millis(100);
+/// The operations that are kept on a shard before and after an abnormal one.
 const MARGIN: usize = NEIGHBOURHOOD + 28;
 /// The most samples in that margin, whatever the fan-out.
 const MARGIN_SAMPLES_MAX: usize = 4096;
@@ -77,25 +74,26 @@ impl Run {
 }
 
 /// What is known about all samples of one shard.
-pub(crate) struct ShardTotals<'a> {
-    pub(crate) name: &'a Name,
+#[derive(Clone)]
+pub(crate) struct ShardTotals<N> {
+    pub(crate) name: N,
     /// The number of distinct scheduled times.
     pub(crate) operations: usize,
     pub(crate) runs: Vec<Run>,
 }
 
-/// What is known about the samples before thinning. It is empty if they were not thinned.
+/// What is known about the samples before thinning.
 #[derive(Default)]
 pub(crate) struct Totals<'a> {
     /// The number of distinct scheduled times.
     pub(crate) operations: Option<usize>,
-    pub(crate) shards: Vec<ShardTotals<'a>>,
+    pub(crate) shards: Vec<ShardTotals<&'a Name>>,
     /// The number of samples in each series, and the time from its first to its last.
-    pub(crate) series: LookupMap<Key<'a>, (usize, Duration)>,
+    pub(crate) series: LookupMap<Key<&'a Name>, (usize, Duration)>,
 }
 
 impl<'a> Totals<'a> {
-    pub(crate) fn shard(&self, name: &str) -> Option<&ShardTotals<'a>> {
+    pub(crate) fn shard(&self, name: &str) -> Option<&ShardTotals<&'a Name>> {
         self.shards.iter().find(|it| it.name.as_str() == name)
     }
 
@@ -134,7 +132,7 @@ pub(crate) fn count_between(samples: &[Sample<'_>], from: Nanos, to: Nanos) -> u
 }
 
 /// The state of one series.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Track {
     /// Where [`Thinner::latest`] has its latest sample, unless that is known to be kept.
     spare: Option<usize>,
@@ -155,17 +153,18 @@ impl Track {
         is_wanted
     }
 
-    fn keep<'a>(&mut self, until: Nanos, latest: &[Sample<'a>], kept: &mut Vec<Sample<'a>>) {
+    fn keep(&mut self, until: Nanos, latest: &[StoredSample], kept: &mut Vec<StoredSample>) {
         kept.extend(self.spare.take().map(|slot| latest[slot]));
         self.wanted = self.wanted.max(Some(until));
     }
 }
 
 /// The state of one shard.
-struct Shard<'a> {
-    totals: ShardTotals<'a>,
-    /// The latest samples, which a notable one may still need, and whether each is kept anyway.
-    recent: VecDeque<(Sample<'a>, bool)>,
+#[derive(Clone)]
+struct Shard {
+    totals: ShardTotals<u32>,
+    /// The latest samples, which an abnormal one may still need, and whether each is kept anyway.
+    recent: VecDeque<(StoredSample, bool)>,
     span: (Nanos, Nanos),
     samples: usize,
     /// The scheduled time of the last sample that has left `recent`, and the operations up to it.
@@ -179,8 +178,8 @@ struct Shard<'a> {
     served: Nanos,
 }
 
-impl<'a> Shard<'a> {
-    fn new(first: &Sample<'a>) -> Self {
+impl Shard {
+    fn new(first: &StoredSample) -> Self {
         Self {
             totals: ShardTotals {
                 name: first.shard,
@@ -206,7 +205,7 @@ impl<'a> Shard<'a> {
         at > last.plus(PAUSE_MIN) && at.since(last).as_nanos() * operations > limit()
     }
 
-    fn add(&mut self, sample: &Sample<'a>, is_kept: bool, kept: &mut Vec<Sample<'a>>) {
+    fn add(&mut self, sample: &StoredSample, is_kept: bool, kept: &mut Vec<StoredSample>) {
         self.totals.operations += usize::from(sample.intended != self.span.1);
         (self.samples, self.span.1) = (self.samples + 1, sample.intended);
         if sample.intended <= self.wanted {
@@ -225,7 +224,7 @@ impl<'a> Shard<'a> {
     }
 
     /// Keeps or drops the oldest recent sample.
-    fn pass(&mut self, is_needed: bool, kept: &mut Vec<Sample<'a>>) {
+    fn pass(&mut self, is_needed: bool, kept: &mut Vec<StoredSample>) {
         let Some((sample, is_kept)) = self.recent.pop_front() else {
             return;
         };
@@ -252,7 +251,7 @@ impl<'a> Shard<'a> {
         self.recent.iter_mut().rev().take(samples).for_each(|it| it.1 = true);
     }
 
-    fn keep(&mut self, until: Nanos, kept: &mut Vec<Sample<'a>>) {
+    fn keep(&mut self, until: Nanos, kept: &mut Vec<StoredSample>) {
         while !self.recent.is_empty() {
             self.pass(true, kept);
         }
@@ -262,6 +261,7 @@ impl<'a> Shard<'a> {
 }
 
 /// The samples that have all series but the session in common.
+#[derive(Clone)]
 struct Route {
     shard: usize,
     tracks: Vec<usize>,
@@ -270,68 +270,80 @@ struct Route {
 }
 
 /// The samples of one session on one shard.
-struct Client<'a> {
+#[derive(Clone)]
+struct Client {
     track: usize,
     /// Its place in [`Thinner::latest`].
     slot: usize,
     /// The slowest since the last edge, other than a probe.
-    slowest: Option<Sample<'a>>,
+    slowest: Option<StoredSample>,
 }
 
 /// Selects the samples to keep from all those of one class and client group.
-#[derive(Default)]
-pub(crate) struct Thinner<'a> {
+#[derive(Clone, Default)]
+pub(crate) struct Thinner {
     normal_latency: Duration,
     p99: Duration,
     /// The edges that are not yet near, and those not yet reached. Both are sorted in descending order.
     distant_edges: Vec<Nanos>,
     edges: Vec<Nanos>,
     /// In any order and with repetitions. Until the end, `dropped` holds the rank.
-    kept: Vec<Sample<'a>>,
+    kept: Vec<StoredSample>,
     /// The latest sample of each route and client.
-    latest: Vec<Sample<'a>>,
+    latest: Vec<StoredSample>,
     all: Track,
     operations: usize,
     next_stride: Nanos,
     tracks: Vec<Track>,
-    shards: Vec<Shard<'a>>,
+    shards: Vec<Shard>,
     routes: Vec<Route>,
-    clients: Vec<Client<'a>>,
+    clients: Vec<Client>,
     // Indexes into the lists above.
-    track_of: LookupMap<Key<'a>, usize>,
+    track_of: LookupMap<Key<u32>, usize>,
     shard_of: LookupMap<u32, usize>,
     route_of: LookupMap<(u64, u64), usize>,
     client_of: LookupMap<(u64, usize), usize>,
-    /// The later times that matter for notable samples, with their route and client.
+    /// The later times that matter for abnormal samples, with their route and client.
     upcoming: BinaryHeap<Reverse<(Nanos, usize, usize)>>,
 }
 
-impl<'a> Thinner<'a> {
-    /// `edges` must be sorted.
-    pub(crate) fn new(baseline: Option<&Baseline>, edges: &[Nanos]) -> Self {
+impl Thinner {
+    pub(crate) fn new(baseline: Option<&Baseline>) -> Self {
         let normal_latency = baseline.map_or(default_limit(Duration::ZERO), Baseline::normal_latency);
-        let edges: Vec<Nanos> = edges.iter().rev().copied().collect();
         Self {
             normal_latency,
             p99: baseline.map_or(normal_latency, |it| it.p99.min(normal_latency)),
-            distant_edges: edges.clone(),
-            edges,
             ..Self::default()
         }
     }
 
+    /// Sets the sorted edges that are known so far. Those up to the last sample have no effect any more.
+    pub(crate) fn set_edges(&mut self, edges: &[Nanos]) {
+        let ahead = edges
+            .iter()
+            .rev()
+            .take_while(|edge| self.all.count == 0 || **edge > self.all.span.1);
+        self.edges = ahead.copied().collect();
+        self.distant_edges.clone_from(&self.edges);
+    }
+
+    /// Returns the number of samples that are kept so far. Some may be counted twice.
+    pub(crate) const fn len(&self) -> usize {
+        self.kept.len()
+    }
+
     /// Takes the next sample in the order of `intended`.
-    pub(crate) fn add(&mut self, sample: &Sample<'a>) {
+    pub(crate) fn add(&mut self, sample: &StoredSample) {
         let dropped = u32::try_from(self.all.count).unwrap_or(u32::MAX);
-        let (sample, now) = (&Sample { dropped, ..*sample }, sample.intended);
+        let (sample, now) = (&StoredSample { dropped, ..*sample }, sample.intended);
         if self.all.count == 0 || now != self.all.span.1 {
             self.operations += 1;
             self.advance(now);
         }
         let (route, client) = self.locate(sample);
         let is_retried = sample.attempts > 1 || sample.last_error.get().is_some();
-        let is_notable = !sample.ok || sample.latency() > self.normal_latency;
-        if is_notable {
+        let is_abnormal = !sample.ok || sample.latency() > self.normal_latency;
+        if is_abnormal {
             let mut until = now.plus(self.p99);
             let served = sample.ok.then_some(sample.done);
             let times = [sample.waiting_since.get(), sample.last_error.get(), served];
@@ -343,7 +355,7 @@ impl<'a> Thinner<'a> {
             }
             self.keep_around(route, client, until);
         }
-        let mut is_kept = is_notable || is_retried || sample.probe;
+        let mut is_kept = is_abnormal || is_retried || sample.probe;
         if now >= self.next_stride {
             (is_kept, self.next_stride) = (true, now.plus(STRIDE));
         }
@@ -360,7 +372,7 @@ impl<'a> Thinner<'a> {
         is_kept |= self.tracks[client.track].add(now, client.slot, is_kept);
         self.latest[route.slot] = *sample;
         self.latest[client.slot] = *sample;
-        let is_slower = |it: &Sample<'_>| sample.done.0 + it.intended.0 > it.done.0 + now.0;
+        let is_slower = |it: &StoredSample| sample.latency() > it.latency();
         if !sample.probe && client.slowest.as_ref().is_none_or(is_slower) {
             client.slowest = Some(*sample);
         }
@@ -399,22 +411,22 @@ impl<'a> Thinner<'a> {
     }
 
     /// Returns the sample's route and client.
-    fn locate(&mut self, sample: &Sample<'a>) -> (usize, usize) {
+    fn locate(&mut self, sample: &StoredSample) -> (usize, usize) {
         let mut track = |key| index_of(&mut self.track_of, key, &mut self.tracks, Track::default);
         let mut slot = || {
             self.latest.push(*sample);
             self.latest.len() - 1
         };
-        let id = |name: Option<&Name>| name.map_or(0, |it| u64::from(it.id()) + 1);
+        let id = |name: Option<u32>| name.map_or(0, |id| u64::from(id) + 1);
         let key = (
             id(sample.log) << 32 | id(sample.node),
             id(Some(sample.shard)) << 1 | u64::from(sample.probe),
         );
         let route = index_of(&mut self.route_of, key, &mut self.routes, || {
-            let series = keys(sample).into_iter().flatten();
+            let series = sample.keys().into_iter().flatten();
             Route {
                 slot: slot(),
-                shard: index_of(&mut self.shard_of, sample.shard.id(), &mut self.shards, || {
+                shard: index_of(&mut self.shard_of, sample.shard, &mut self.shards, || {
                     Shard::new(sample)
                 }),
                 tracks: series
@@ -433,7 +445,7 @@ impl<'a> Thinner<'a> {
     }
 
     /// Returns the kept samples in their original order.
-    pub(crate) fn finish(mut self) -> (Vec<Sample<'a>>, Totals<'a>) {
+    pub(crate) fn finish(mut self) -> Thinned {
         self.edges = vec![Nanos(0)];
         self.advance(Nanos(u64::MAX));
         for shard in &mut self.shards {
@@ -448,12 +460,53 @@ impl<'a> Thinner<'a> {
         }
         let total = |track: &Track| (track.count, track.span.1.since(track.span.0));
         let series = self.track_of.into_iter();
-        let totals = Totals {
-            operations: Some(self.operations),
+        Thinned {
+            samples: kept,
+            operations: self.operations,
             shards: self.shards.into_iter().map(|it| it.totals).collect(),
             series: series.map(|(key, index)| (key, total(&self.tracks[index]))).collect(),
+        }
+    }
+}
+
+/// The samples that a [`Thinner`] has kept, and the fields of their [`Totals`].
+pub(crate) struct Thinned {
+    /// Sorted by `intended`.
+    pub(crate) samples: Vec<StoredSample>,
+    operations: usize,
+    shards: Vec<ShardTotals<u32>>,
+    series: Vec<(Key<u32>, (usize, Duration))>,
+}
+
+impl Thinned {
+    /// Keeps every sample.
+    #[cfg(test)]
+    pub(crate) fn not_at_all(samples: Vec<StoredSample>) -> Self {
+        Self {
+            operations: samples.chunk_by(|a, b| a.intended == b.intended).count(),
+            samples,
+            shards: Vec::new(),
+            series: Vec::new(),
+        }
+    }
+
+    /// Looks up all names.
+    pub(crate) fn resolve<'a>(&self, system: &'a SystemView) -> (Vec<Sample<'a>>, Totals<'a>) {
+        let shards = self.shards.iter().map(|it| ShardTotals {
+            name: system.name(it.name),
+            operations: it.operations,
+            runs: it.runs.clone(),
+        });
+        let totals = Totals {
+            operations: Some(self.operations),
+            shards: shards.collect(),
+            series: self
+                .series
+                .iter()
+                .map(|(key, total)| (key.resolve(system), *total))
+                .collect(),
         };
-        (kept, totals)
+        (self.samples.iter().map(|it| it.resolve(system)).collect(), totals)
     }
 }
 

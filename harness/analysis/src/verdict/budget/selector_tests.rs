@@ -3,21 +3,21 @@
 use firedrill_core::{
     base::expr::{METRICS, OPERATION, SELECTORS},
     history::{
-        Event, FaultChange, Operation, Outcome, SessionChange, build,
-        synthetic::{Effect, OutageSpec, Script},
+        Event, FaultChange, Header, OVERLOADED_ERROR, Operation, Outcome, SessionChange, build,
+        synthetic::{Effect, OutageSpec, Script, exprs},
     },
 };
 
 use super::*;
-use crate::verdict::{RunAnalysis, analyze_events};
+use crate::{metrics::recovery::tests::measure, verdict::analyze_events};
 
 const fn at(ms: u64) -> Nanos {
     Nanos::from_millis(ms)
 }
 
-/// Analyzes two systems, of which only `main` has faults: from 5 to 6 s and from 11 to 12 s. They harm only the clients
+/// Returns the history of two systems, of which only `main` has faults: from 5 to 6 s and from 11 to 12 s. They harm only the clients
 /// in zone `east`, which are also the cohort `old`. The first slows them down; the second rejects them, with a relapse.
-fn two_systems() -> RunAnalysis {
+fn two_systems() -> (Header, Vec<Event>) {
     let harmless = |from| OutageSpec::ms(from, from + 1000, Effect::Slow(1.0));
     let script = Script {
         gap: Duration::from_millis(10),
@@ -64,12 +64,19 @@ fn two_systems() -> RunAnalysis {
     let entered = build::entered("copy", build::progress(0, 1, 0));
     events.push(Event::Migration(build::migration("1-kill", None, 5000, 1, entered)));
     events.sort_by_key(Event::at);
-    analyze_events(script.header(), events, None)
+    (script.header(), events)
+}
+
+/// Returns the result of the one budget `text`.
+fn result_of(text: &str, (mut header, events): (Header, Vec<Event>)) -> BudgetResult {
+    header.plan.expect.slo = exprs(&[text]);
+    analyze_events(header, events, None).budgets.remove(0)
 }
 
 #[test]
 fn every_metric_honours_or_rejects_every_selector() {
-    let mut analysis = two_systems();
+    let (mut header, events) = two_systems();
+    let mut analysis = analyze_events(header.clone(), events.clone(), None);
     // The history has no elections or migrations, so these get a value for each system and fault, as in a real run.
     let value = |system: &str, fault: &str| f64::from(system.bytes().chain(fault.bytes()).map(u32::from).sum::<u32>());
     for row in analysis.recovery.values_mut().flat_map(|it| &mut it.rows) {
@@ -86,7 +93,7 @@ fn every_metric_honours_or_rejects_every_selector() {
         (it.ended_ms, it.lasted_ms) = (Some(ms), ms);
         it
     });
-    let mut ignored = Vec::new();
+    let mut pairs = Vec::new();
     for (metric, key) in METRICS
         .iter()
         .flat_map(|it| SELECTORS.iter().map(move |key| (it, *key)))
@@ -109,12 +116,28 @@ fn every_metric_honours_or_rejects_every_selector() {
             _ => panic!("add two values of `{key}` to the history"),
         };
         let system = if key == "system" { "" } else { "system:main," };
-        let [first, second] = values.map(|value| {
-            let expr: Expr = format!("{class}[{system}{key}:{value}].{} {limit}", metric.name)
-                .parse()
-                .ok()?;
-            Some(evaluate_budget(&analysis.history, &analysis.recovery, &admin, &OnceCell::new(), &expr).actual)
-        });
+        let budget = |value| {
+            format!("{class}[{system}{key}:{value}].{} {limit}", metric.name)
+                .parse::<Expr>()
+                .ok()
+        };
+        pairs.push((metric, key, values.map(budget)));
+    }
+    header.plan.expect.slo = pairs
+        .iter()
+        .flat_map(|(.., budgets)| budgets)
+        .flatten()
+        .cloned()
+        .collect();
+    let (history, metrics) = measure(header, events);
+    let measured = Measured {
+        history: &history,
+        metrics: &metrics,
+        operations: &admin,
+    };
+    let mut ignored = Vec::new();
+    for (metric, key, budgets) in pairs {
+        let [first, second] = budgets.map(|it| Some(evaluate_budget(measured, &analysis.recovery, &it?).actual));
         let may_reject =
             matches!(key, "zone" | "cohort") && !metric.is_per_group() || (key, metric.name) == ("fault", "lost");
         if first == second && !(may_reject && first.is_none()) {
@@ -135,9 +158,10 @@ fn service_level_of_a_fault_covers_its_effect_to_its_heal() {
         ..Script::default()
     };
     let success = |events: Vec<Event>, fault: &str| {
-        let analysis = analyze_events(script.header(), events, None);
-        let expr = format!("send[fault:{fault}].success >= 60%").parse().unwrap();
-        let result = evaluate_budget(&analysis.history, &analysis.recovery, &[], &OnceCell::new(), &expr);
+        let result = result_of(
+            &format!("send[fault:{fault}].success >= 60%"),
+            (script.header(), events),
+        );
         (result.actual.value(), result.verdict)
     };
     for (fault, expected) in [
@@ -161,7 +185,7 @@ fn service_level_of_a_fault_covers_its_effect_to_its_heal() {
 #[test]
 fn baseline_takes_the_strictest_of_repeated_conditions() {
     let mut script = Script::default();
-    script.plan.steady_state.require = firedrill_core::history::synthetic::exprs(&[
+    script.plan.steady_state.require = exprs(&[
         "send.success >= 99%",
         "send.p99 < 50ms",
         "send[system:main].success >= 50%",
@@ -176,10 +200,8 @@ fn baseline_takes_the_strictest_of_repeated_conditions() {
 
 #[test]
 fn exceeded_budget_names_only_the_systems_that_exceeded_it() {
-    let analysis = two_systems();
     for (text, expected) in [("send.success >= 99.9%", "main"), ("deliver.lost < 1", "other")] {
-        let expr = &firedrill_core::history::synthetic::exprs(&[text])[0];
-        let result = evaluate_budget(&analysis.history, &analysis.recovery, &[], &OnceCell::new(), expr);
+        let result = result_of(text, two_systems());
         assert_eq!(result.exceeded_on, [expected.to_owned()].into(), "{text}");
     }
 }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use firedrill::{check::Verdict, report};
+use firedrill::check::Verdict;
 use firedrill_analysis::verdict::analyze;
 use serde_json::{Value, json};
 

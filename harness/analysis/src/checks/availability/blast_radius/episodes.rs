@@ -15,9 +15,9 @@ use super::{
     NEVER,
     affected::{affected, logins},
     requested_at,
-    work::{self, Work},
+    work::{Run, Work},
 };
-use crate::window::{History, SystemView};
+use crate::window::History;
 
 /// After this long without a fault or a loss, the system has possibly recovered.
 const BRIEF_CALM: Duration = Duration::from_millis(500);
@@ -32,13 +32,14 @@ pub(super) struct Episodes {
 }
 
 impl Episodes {
-    pub(super) fn find(history: &History, system: &SystemView, steady: Nanos) -> Self {
+    pub(super) fn find(run: Run<'_>, steady: Nanos) -> Self {
+        let Run { history, system, .. } = run;
         let mut faults = Vec::from_iter(history.faults.iter().filter(|it| it.outcome != FaultOutcome::Skipped));
         faults.retain(|it| requested_at(it) < history.load_end());
         faults.sort_by_key(|it| requested_at(it));
-        let work_during = |period: Range<Nanos>| work::all(history, system, period, !system.sessions.is_empty());
+        let work_during = |period: Range<Nanos>| run.work(period, !system.sessions.is_empty());
         let first_fault = faults.first().map_or(steady, |it| requested_at(it));
-        let usual = LazyCell::new(|| usual_loss_percent(history, system, steady..first_fault.max(steady)));
+        let usual = LazyCell::new(|| usual_loss_percent(run, steady..first_fault.max(steady)));
 
         let Self {
             mut certain,
@@ -63,7 +64,7 @@ impl Episodes {
                 *usual,
             ));
         }
-        possible.extend(after_overlaps(history, system, &faults, || *usual));
+        possible.extend(after_overlaps(run, &faults, || *usual));
 
         certain.retain(|start| *start > steady);
         certain.insert(0, steady);
@@ -105,22 +106,13 @@ impl Episodes {
 }
 
 /// For each fault that ends while others are active, returns when the bystanders of those others were served again.
-fn after_overlaps(
-    history: &History,
-    system: &SystemView,
-    faults: &[&FaultWindow],
-    usual_loss_percent: impl Fn() -> u64,
-) -> Vec<Nanos> {
+fn after_overlaps(run: Run<'_>, faults: &[&FaultWindow], usual_loss_percent: impl Fn() -> u64) -> Vec<Nanos> {
+    let Run { history, system, .. } = run;
     let logins = LazyCell::new(|| logins(system));
     let calm_after = |(fault, period): (&FaultWindow, Range<Nanos>)| {
         let after_end = period.start.plus(Duration::from_nanos(1))..period.end;
         let others = Some(affected(history, system, &logins, after_end)).filter(|it| it.all.is_none())?;
-        let work = work::all(
-            history,
-            system,
-            requested_at(fault)..period.end,
-            others.judges_deliveries,
-        );
+        let work = run.work(requested_at(fault)..period.end, others.judges_deliveries);
         let bystanders = work.filter(|it| others.since(system, it) == NEVER);
         first_calm(history, bystanders, period, usual_loss_percent())
     };
@@ -143,12 +135,13 @@ fn outlasted<'a>(history: &History, faults: &[&'a FaultWindow]) -> Vec<(&'a Faul
 
 /// Returns how much a system that loses at random may lose in a calm period: twice its share during the `baseline`, plus the
 /// tolerance. Returns 0 for a system that neither lost anything then nor may lose messages.
-fn usual_loss_percent(history: &History, system: &SystemView, baseline: Range<Nanos>) -> u64 {
+fn usual_loss_percent(run: Run<'_>, baseline: Range<Nanos>) -> u64 {
+    let Run { history, system, .. } = run;
     let (mut all, mut lost) = ([0_u64; 2], [0_u64; 2]);
     let end = baseline.end;
-    for work in work::all(history, system, baseline, !system.sessions.is_empty()) {
+    for work in run.work(baseline, !system.sessions.is_empty()) {
         let kind = usize::from(work.traffic.is_delivery);
-        all[kind] += u64::from(work.decided < end);
+        all[kind] += work.count * u64::from(work.decided < end);
         lost[kind] += u64::from(work.decided < end && work.is_lost);
     }
     let percent = |kind: usize| (200 * lost[kind]).div_ceil(all[kind].max(1));
@@ -172,7 +165,7 @@ fn first_calm<'a>(
     for work in work.filter(|it| it.ended >= period.start) {
         for step in step_of(work.decided)..steps.min(step_of(work.ended) + 1) {
             let (all, lost) = counts.entry(step).or_default();
-            (*all, *lost) = (*all + 1, *lost + u64::from(work.is_lost));
+            (*all, *lost) = (*all + work.count, *lost + u64::from(work.is_lost));
         }
     }
     let (step, _) = counts

@@ -71,7 +71,7 @@ impl Counts {
     pub(super) fn add(&mut self, work: &Work<'_>) {
         let (at, operation) = (work.intended, work.operation);
         self.merge(Self {
-            all: 1,
+            all: work.count,
             lost: work.is_lost.into(),
             first: work.is_lost.then_some(Loss { at, operation }),
             longest: Streak::default(),

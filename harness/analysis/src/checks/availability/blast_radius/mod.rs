@@ -20,11 +20,11 @@ use self::{
     affected::{Affected, holds_replicas},
     episodes::Episodes,
     losses::{Counts, Excess, Losses, Standard},
-    work::Traffic,
+    work::{Run, Traffic, WorkLog},
 };
 use crate::{
-    checks::{CheckAccumulator, Checker, Policy, describe},
-    window::{History, SystemView},
+    checks::{CheckAccumulator, Checker, Monitor, Policy, describe},
+    window::{History, Input, SystemView},
 };
 
 /// The baseline ends this long before the first fault is requested, because the fault may hit what is in flight.
@@ -51,20 +51,39 @@ impl Checker for BlastRadius {
         }
     }
 
-    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn monitor(&self) -> Option<Monitor> {
+        let mut log = WorkLog::default();
+        Some(Monitor::new(move |input, history, system, tally| match input {
+            Input::Operations(operations) => log.add(history, system, operations),
+            Input::End => Self::conclude(
+                Run {
+                    history,
+                    system,
+                    log: &log,
+                },
+                tally,
+            ),
+            _ => {}
+        }))
+    }
+}
+
+impl BlastRadius {
+    fn conclude(run: Run<'_>, tally: &mut CheckAccumulator) {
+        let Run { history, system, .. } = run;
         let has_fault = history.faults.iter().any(|fault| fault.effective.is_some());
         let Some(steady) = history.phases.start(Phase::Steady).filter(|_| has_fault) else {
             tally.if_not_exercised("no fault took effect after the steady state was reached");
             return;
         };
         tally.if_not_exercised("every shard or session with enough operations was affected by a fault");
-        let episodes = Episodes::find(history, system, steady);
+        let episodes = Episodes::find(run, steady);
         warn_of_unjudged_faults(history, system, &episodes, tally);
         let affected = Affected::by_episode(history, system, &episodes.certain);
         if let Some(fault) = affected.iter().find_map(|it| it.all) {
             tally.if_not_exercised(&format!("fault {} affected all clients", fault.id));
         }
-        let (judged, excesses) = judge(history, system, &affected);
+        let (judged, excesses) = judge(run, &affected);
         tally.add_assertions(judged);
         for (traffic, excess) in excesses {
             let text = describe_excess(history, traffic, &excess);
@@ -77,7 +96,7 @@ impl Checker for BlastRadius {
         }
         if episodes.possible != episodes.certain {
             let affected = Affected::by_episode(history, system, &episodes.possible);
-            for (traffic, excess) in judge(history, system, &affected).1 {
+            for (traffic, excess) in judge(run, &affected).1 {
                 tally.inconclusive(|| {
                     let text = describe_excess(history, traffic, &excess);
                     format!("{text}; an earlier fault may have caused that, so test the faults separately, or leave more time between them")
@@ -89,11 +108,8 @@ impl Checker for BlastRadius {
 
 /// Returns the number of comparisons with the baseline, and those in which bystanders lost too much. The traffic is `None`
 /// for the sum of all traffic that is too sparse to be judged alone.
-fn judge<'a>(
-    history: &'a History,
-    system: &'a SystemView,
-    episodes: &[Affected<'a>],
-) -> (u64, Vec<(Option<Traffic<'a>>, Excess)>) {
+fn judge<'a>(run: Run<'a>, episodes: &[Affected<'a>]) -> (u64, Vec<(Option<Traffic<'a>>, Excess)>) {
+    let Run { history, system, .. } = run;
     if episodes.iter().all(Affected::has_no_bystanders) {
         return (0, Vec::new());
     }
@@ -102,7 +118,7 @@ fn judge<'a>(
     let mut baseline = BTreeMap::<Traffic<'_>, Counts>::new();
     let mut bystanders = Vec::from_iter(episodes.iter().map(|_| BTreeMap::<Traffic<'_>, Losses>::new()));
     let with_deliveries = episodes.iter().any(|it| it.judges_deliveries);
-    for work in work::all(history, system, episodes[0].start..history.load_end(), with_deliveries) {
+    for work in run.work(episodes[0].start..history.load_end(), with_deliveries) {
         let index = episodes[1..].partition_point(|it| it.start <= work.intended);
         // The faults of later episodes may have hit it too, if it was still in flight.
         let met = episodes[index..].iter().take_while(|it| it.start <= work.decided);
@@ -110,7 +126,7 @@ fn judge<'a>(
         let losses = bystanders[index].entry(work.traffic).or_default();
         if work.decided >= targeted_since {
             let is_early = work.intended < targeted_since.plus(2 * history.stable_for());
-            losses.padding += u64::from(targeted_since > episodes[index].began && is_early);
+            losses.padding += work.count * u64::from(targeted_since > episodes[index].began && is_early);
         } else if work.intended.plus(IN_FLIGHT) < first_fault {
             baseline.entry(work.traffic).or_default().add(&work);
         } else if work.decided >= first_fault {

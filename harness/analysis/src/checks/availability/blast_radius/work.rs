@@ -1,13 +1,17 @@
 //! Lists what clients asked of a system: their operations, and the deliveries of their messages.
+//!
+//! Successes that the check cannot tell apart are kept as one entry. For example, 25,000 requests per second to three nodes
+//! take three entries per second, for as long as none of them is lost.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use firedrill_core::{
-    base::Nanos,
+    base::{LookupMap, Nanos},
     history::{Outcome, SessionsSetUp},
 };
 
-use crate::window::{History, LogicalOp, SystemView};
+use super::{IN_FLIGHT, requested_at};
+use crate::window::{History, LogicalOp, Name, SystemView};
 
 /// The operations or deliveries of one shard and client group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,28 +48,124 @@ pub(super) struct Work<'a> {
     /// The same, except for a late delivery, which ends when it arrives.
     pub(super) ended: Nanos,
     pub(super) is_lost: bool,
+    /// How many operations it stands for. The other fields are those of the first. It is 1 for a loss.
+    pub(super) count: u64,
 }
 
-/// Returns the users' operations that were scheduled during `load`, and then their deliveries.
-pub(super) fn all<'a>(
-    history: &'a History,
-    system: &'a SystemView,
-    load: Range<Nanos>,
-    with_deliveries: bool,
-) -> impl Iterator<Item = Work<'a>> {
-    let deliveries = with_deliveries.then(|| deliveries(history, system, load.clone()));
-    let operations = system.operations_in(load).filter(is_by_user).map(|it| Work {
-        traffic: Traffic::new(system, false, it.session, it.shard),
-        operation: it.id,
-        sender: it.session,
-        node: it.node.map(|node| node.as_str()),
-        recipient: None,
-        intended: it.intended,
-        decided: it.done,
-        ended: it.done,
-        is_lost: it.outcome != Outcome::Ok,
-    });
-    operations.chain(deliveries.into_iter().flatten())
+/// One operation, or several successes. Names are given by their ids.
+struct Entry {
+    operation: u64,
+    sender: u64,
+    intended: Nanos,
+    done: Nanos,
+    shard: u32,
+    node: Option<u32>,
+    count: u32,
+    is_lost: bool,
+}
+
+/// The operations of the users of one system.
+#[derive(Default)]
+pub(super) struct WorkLog {
+    /// In the order of `intended`.
+    entries: Vec<Entry>,
+    /// The entry that takes further successes, for each shard, node and number of a list of client groups.
+    open: LookupMap<(u32, Option<u32>, usize), usize>,
+    /// The start of the interval in which the open entries were scheduled.
+    open_since: Nanos,
+    /// The distinct lists of client groups so far.
+    groups: Vec<BTreeSet<String>>,
+    /// The times with which the check compares the times of an operation, in order.
+    cuts: Vec<Nanos>,
+    /// The [`History::revision`] that `cuts` are from.
+    revision: u64,
+}
+
+impl WorkLog {
+    /// Takes the next finished operations.
+    pub(super) fn add(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
+        if std::mem::replace(&mut self.revision, history.revision) != history.revision {
+            let requests = history.faults.iter().map(requested_at);
+            let near_faults = requests.flat_map(|at| [at.minus(IN_FLIGHT), at.plus(2 * history.stable_for())]);
+            self.cuts = near_faults.chain(history.changes.iter().copied()).collect();
+            self.cuts.sort_unstable();
+        }
+        for operation in operations.iter().filter(|it| is_by_user(it)) {
+            let entry = Entry {
+                operation: operation.id,
+                sender: operation.session,
+                intended: operation.intended,
+                done: operation.done,
+                shard: operation.shard.id(),
+                node: operation.node.map(Name::id),
+                count: 1,
+                is_lost: operation.outcome != Outcome::Ok,
+            };
+            match self.open_entry_like(system, &entry) {
+                Some(open) => self.entries[open].count += 1,
+                None => self.entries.push(entry),
+            }
+        }
+    }
+
+    /// Returns the index of the entry that can stand for `next` too. Otherwise `next` must become the next entry.
+    fn open_entry_like(&mut self, system: &SystemView, next: &Entry) -> Option<usize> {
+        let (earlier, later) = self
+            .cuts
+            .split_at(self.cuts.partition_point(|cut| *cut <= next.intended));
+        let second = Nanos::from_millis(next.intended.since(Nanos(0)).as_secs() * 1000);
+        let since = earlier.last().map_or(second, |cut| second.max(*cut));
+        // A later success ends a streak of losses, so it must not count as an earlier one.
+        if std::mem::replace(&mut self.open_since, since) != since || next.is_lost {
+            self.open.clear();
+        }
+        // A fault can target any one session, at any time.
+        if next.is_lost || !system.sessions.is_empty() || later.first().is_some_and(|cut| *cut <= next.done) {
+            return None;
+        }
+        let groups = system.session_groups.get(&next.sender).map_or(0, |own| {
+            let known = self.groups.iter().position(|it| it == own);
+            self.groups.extend(known.is_none().then(|| own.clone()));
+            1 + known.unwrap_or(self.groups.len() - 1)
+        });
+        let index = *self
+            .open
+            .entry((next.shard, next.node, groups))
+            .or_insert(self.entries.len());
+        (index < self.entries.len()).then_some(index)
+    }
+}
+
+/// What the check judges: one system of a finished history, and the operations of its users.
+#[derive(Clone, Copy)]
+pub(super) struct Run<'a> {
+    pub(super) history: &'a History,
+    pub(super) system: &'a SystemView,
+    pub(super) log: &'a WorkLog,
+}
+
+impl<'a> Run<'a> {
+    /// Returns the users' operations that were scheduled during `load`, and then their deliveries.
+    pub(super) fn work(self, load: Range<Nanos>, with_deliveries: bool) -> impl Iterator<Item = Work<'a>> {
+        let Self { history, system, log } = self;
+        let before = |at: Nanos| log.entries.partition_point(|it| it.intended < at);
+        let operations = log.entries[before(load.start)..before(load.end.max(load.start))]
+            .iter()
+            .map(|it| Work {
+                traffic: Traffic::new(system, false, it.sender, system.name(it.shard)),
+                operation: it.operation,
+                sender: it.sender,
+                node: it.node.map(|node| system.name(node).as_str()),
+                recipient: None,
+                intended: it.intended,
+                decided: it.done,
+                ended: it.done,
+                is_lost: it.is_lost,
+                count: it.count.into(),
+            });
+        let deliveries = with_deliveries.then(|| deliveries(history, system, load));
+        operations.chain(deliveries.into_iter().flatten())
+    }
 }
 
 /// Returns whether a user initiated the operation. Excludes setup, automatic device operations, and probes, which do not
@@ -103,6 +203,7 @@ fn deliveries<'a>(
             decided: it.delivered.map_or(due, |at| at.min(due)),
             ended: it.delivered.unwrap_or(due),
             is_lost: it.delivered.is_none_or(|at| at > due),
+            count: 1,
         })
     })
 }

@@ -25,7 +25,7 @@ fn run(faults: &[(u64, u64)], outages: &[(u64, u64)]) -> Vec<Event> {
 }
 
 fn analyse(events: Vec<Event>) -> Vec<Row> {
-    rows(&History::new(Script::default().header(), events))
+    rows(Script::default().header(), events)
 }
 
 /// Asserts that the metric covers the truth, with a bound tight enough to mean something.
@@ -152,7 +152,7 @@ fn stall_of_the_harness_does_not_hide_an_outage_that_outlasts_it() {
         events.sort_by_key(Event::at);
         let mut script = Script::default();
         script.plan.steady_state.require = synthetic::exprs(&["send.success >= 99.9%", "send.p99 < 1s"]);
-        let rows = rows(&History::new(script.header(), events));
+        let rows = rows(script.header(), events);
         let row = row(&rows, "1-kill", "send", "all");
         let (ended, relapses) = ((from + 1200 - 5000) as f64, refused.len() as f64);
         for (metric, truth) in [
@@ -203,7 +203,7 @@ fn analyse_with_limit(mut events: Vec<Event>, limit: &str) -> Vec<Row> {
     events.sort_by_key(Event::at);
     let mut script = Script::default();
     script.plan.steady_state.require = synthetic::exprs(&["send.success >= 99.9%", &format!("send.p99 < {limit}")]);
-    rows(&History::new(script.header(), events))
+    rows(script.header(), events)
 }
 
 #[test]
@@ -398,7 +398,7 @@ fn steady_rate_of_goodput_has_the_operations_in_flight_but_no_backlog() {
             true => rate(at(5000)..at(8000)) / rate(synthetic::STEADY..service.disturb),
             false => 1.0,
         };
-        let rows = rows(&History::new(service.header(), events));
+        let rows = rows(service.header(), events);
         let goodput = row(&rows, "1-kill", "send", "all").goodput;
         assert_within_bound(&goodput, truth, "goodput");
         assert!(goodput.bound() < Some(0.02), "{goodput:?}");

@@ -4,12 +4,10 @@ use firedrill_core::history::{Class, Operation, Outcome};
 
 use super::*;
 use crate::metrics::recovery::{
-    ALL_CLIENTS, Sampler, SystemRecovery,
-    collect::{Subset, collect},
-    episodes,
-    recover::analyze,
-    sample::{Members, groups},
+    ALL_CLIENTS, Sampler, SystemRecovery, analyze, load_window, sample::Members, thinning::Thinned,
 };
+
+type Recorded = (Header, Vec<Event>);
 
 const TIMES: [&str; 10] = [
     "time_to_impact",
@@ -35,14 +33,14 @@ fn dense(outages: &[OutageSpec], poisson: bool) -> Script {
     }
 }
 
-fn edited(script: &Script, mut edit: impl FnMut(&mut Operation)) -> History {
+fn edited(script: &Script, mut edit: impl FnMut(&mut Operation)) -> Recorded {
     let mut events = script.events();
     for event in &mut events {
         if let Event::Op(operation) = event {
             edit(operation);
         }
     }
-    History::new(script.header(), events)
+    (script.header(), events)
 }
 
 /// Asserts that the same value is measured, with an interval that is no narrower and at most `slack` wider on each side.
@@ -58,11 +56,29 @@ fn assert_agrees(thinned: &Measurement, exact: &Measurement, slack: f64, what: &
 }
 
 /// Asserts that thinning changes no metric beyond its documented bound, and returns the thinned analysis.
-fn compare(history: &History) -> SystemRecovery {
-    let system = &history.systems["main"];
-    let [thinned, exact] =
-        [0, u64::MAX].map(|limit| analyze(&Sampler::with_limit(history, system, limit), &groups(system)));
-    assert_eq!(thinned.baselines, exact.baselines);
+fn compare(recorded: &Recorded) -> SystemRecovery {
+    let (history, mut metrics) = measure(recorded.0.clone(), recorded.1.clone());
+    let (system, samples) = (&history.systems["main"], metrics.samples.get_mut("main").unwrap());
+    let thinned = analyze(&history, system, samples, Duration::ZERO);
+    let (mut sampler, mut all) = (Sampler::default(), Vec::new());
+    HistoryBuilder::fold(
+        recorded.0.clone(),
+        recorded.1.clone(),
+        &mut |history, system, inputs| {
+            inputs
+                .iter()
+                .for_each(|it| all.extend_from_slice(sampler.observe(history, system, it)));
+        },
+    );
+    all.retain(|(_, it)| load_window(&history).contains(&it.intended));
+    for collected in &mut samples.collected {
+        let members = Members::of(system, &collected.group);
+        let own = all
+            .iter()
+            .filter(|(class, it)| *class == collected.class && members.contains(it.session));
+        collected.thinned = Thinned::not_at_all(own.map(|(_, it)| *it).collect());
+    }
+    let exact = analyze(&history, system, samples, Duration::ZERO);
     let edges = |it: &SystemRecovery| -> Vec<_> {
         let outages = it.outages.values().chain(it.downtime.values());
         outages.flatten().map(|it| (it.from, it.to)).collect()
@@ -100,16 +116,11 @@ fn compare(history: &History) -> SystemRecovery {
 }
 
 /// Returns the share of the deliveries that thinning keeps.
-fn kept_share(history: &History) -> f64 {
-    let system = &history.systems["main"];
-    let subset = Subset {
-        class: Class::Deliver,
-        group: ALL_CLIENTS,
-        members: &Members::of(system, ALL_CLIENTS),
-    };
-    let sampler = Sampler::with_limit(history, system, 0);
-    let samples = &collect(&sampler, &episodes(history, system), &[subset])[0].samples;
-    samples.len() as f64 / system.deliveries().count() as f64
+fn kept_share(recorded: &Recorded) -> f64 {
+    let (history, metrics) = measure(recorded.0.clone(), recorded.1.clone());
+    let mut collected = metrics.samples["main"].collected.iter();
+    let all = collected.find(|it| it.class == Class::Deliver && it.group == ALL_CLIENTS);
+    all.unwrap().thinned.samples.len() as f64 / history.systems["main"].deliveries().count() as f64
 }
 
 #[test]
@@ -128,7 +139,7 @@ fn each_effect_is_measured_as_without_thinning() {
                 retries: (number + u32::from(poisson)) % 2 * 4,
                 ..dense(&[OutageSpec::ms(6000, 8500, effect)], poisson)
             };
-            compare(&History::new(script.header(), script.events()));
+            compare(&(script.header(), script.events()));
         }
     }
 }
@@ -207,7 +218,7 @@ fn few_samples_are_kept_despite_regular_hiccups() {
         gap: Duration::from_micros(200),
         ..dense(&[], true)
     };
-    assert!(kept_share(&History::new(script.header(), script.events())) < 0.03);
+    assert!(kept_share(&(script.header(), script.events())) < 0.03);
     let mut events = script.events();
     for event in &mut events {
         if let Event::Delivered(it) = event
@@ -216,7 +227,7 @@ fn few_samples_are_kept_despite_regular_hiccups() {
             it.at = it.at.plus(Duration::from_millis(40));
         }
     }
-    let history = History::new(script.header(), events);
+    let history = (script.header(), events);
     compare(&history);
     assert!(kept_share(&history) < 0.08);
 }
@@ -237,9 +248,7 @@ fn stall_within_the_normal_latency_is_the_worst_gap() {
             it.done = at(12_045);
         }
     });
-    let system = &history.systems["main"];
-    let found = analyze(&Sampler::with_limit(&history, system, 0), &groups(system));
-    let gap = row(&found.rows, "run", "send", "all").worst_gap_ms;
+    let gap = row(&rows(history.0, history.1), "run", "send", "all").worst_gap_ms;
     assert!(
         (14.0..18.0).contains(&gap.value().unwrap()) && gap.low() < Some(1.0),
         "{gap:?}"

@@ -1,0 +1,237 @@
+//! Measures the service levels that the scenario's budgets name, over the whole load or during single faults.
+//!
+//! For example, `send.p99 < 50ms` needs the latencies of all sends, and `send[fault:every].success >= 99%` needs the successes and
+//! failures between each fault's effect and its heal.
+
+use std::ops::Range;
+
+use firedrill_core::{
+    base::{
+        LookupMap, Nanos,
+        expr::{Expr, Scope},
+        millis,
+    },
+    history::{Class, OVERLOADED_ERROR},
+    plan::RecordedPlan,
+};
+
+use super::{
+    Measurement, Quantiles,
+    recovery::{ALL_CLIENTS, RUN, StoredSample, load_window},
+};
+use crate::window::{History, LogicalOp, Slices, SystemView};
+
+/// What a budget measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ServiceMetric {
+    /// The share of successful operations.
+    Success,
+    /// The share of the users that had at least 99.9 % successful operations.
+    UsersWithinSlo,
+    /// The latency at this quantile, in thousandths. Failed operations count as infinitely slow.
+    Percentile(usize),
+    /// The p99 latency of the attempts that were rejected for overload.
+    RefusedP99,
+    /// The lost writes or deliveries, which the checks count.
+    Lost,
+    /// The connections that sessions lost, which their events show.
+    Disconnects,
+}
+
+impl ServiceMetric {
+    /// Returns the metric of a budget, unless it is about recovery or an admin operation.
+    pub(crate) fn of(budget: &Expr) -> Option<Self> {
+        Some(match budget.metric.name {
+            _ if budget.metric.scope != Scope::Service => return None,
+            "success" => Self::Success,
+            "users_within_slo" => Self::UsersWithinSlo,
+            "p50" => Self::Percentile(500),
+            "p90" => Self::Percentile(900),
+            "p99" => Self::Percentile(990),
+            "p999" => Self::Percentile(999),
+            "refused_p99" => Self::RefusedP99,
+            "lost" => Self::Lost,
+            "disconnects" => Self::Disconnects,
+            _ => return None,
+        })
+    }
+}
+
+/// What one budget has seen in a slice of time. Only the fields that its metric needs are filled.
+#[derive(Default)]
+struct Sums {
+    all: Counts,
+    users: LookupMap<u64, Counts>,
+    latencies: Quantiles,
+    /// The same latencies less the harness's lag, which is not the system's doing.
+    without_lag: Quantiles,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    all: usize,
+    ok: usize,
+}
+
+impl Counts {
+    const fn add(&mut self, other: Self) {
+        (self.all, self.ok) = (self.all + other.all, self.ok + other.ok);
+    }
+}
+
+/// The measurements for one budget on one system.
+pub(crate) struct ServiceLevel {
+    budget: String,
+    metric: ServiceMetric,
+    class: Class,
+    /// `None` stands for all clients.
+    group: Option<String>,
+    is_by_fault: bool,
+    has_samples: bool,
+    slices: Slices<Sums>,
+}
+
+impl ServiceLevel {
+    fn selects(&self, system: &SystemView, class: Class, session: u64) -> bool {
+        let is_member = |group| system.session_groups.get(&session).is_some_and(|it| it.contains(group));
+        class.is(self.class) && self.group.as_ref().is_none_or(is_member)
+    }
+
+    fn slice_at(&mut self, history: &History, scheduled: Nanos) -> &mut Sums {
+        let cuts = if self.is_by_fault { &history.changes[..] } else { &[] };
+        self.slices.at(cuts, scheduled, |_| Sums::default())
+    }
+
+    fn add(&mut self, history: &History, sample: &StoredSample) {
+        self.has_samples = true;
+        let counts = Counts {
+            all: 1,
+            ok: sample.ok.into(),
+        };
+        match self.metric {
+            ServiceMetric::Success => self.slice_at(history, sample.intended).all.add(counts),
+            ServiceMetric::UsersWithinSlo if !sample.probe => {
+                self.slice_at(history, sample.intended)
+                    .users
+                    .entry(sample.session)
+                    .or_default()
+                    .add(counts);
+            }
+            ServiceMetric::Percentile(_) => {
+                let sums = self.slice_at(history, sample.intended);
+                sums.all.add(counts);
+                if sample.ok {
+                    sums.latencies.add(sample.latency());
+                    sums.without_lag.add(sample.latency().saturating_sub(sample.lag));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the metric over the operations that were scheduled during `period`. It is unresolved if there were none.
+    pub(crate) fn measure(&self, period: Range<Nanos>) -> Measurement {
+        let mut sum = Sums::default();
+        for slice in self.slices.during(period) {
+            sum.all.add(slice.all);
+            slice
+                .users
+                .iter()
+                .for_each(|(user, counts)| sum.users.entry(*user).or_default().add(*counts));
+            sum.latencies.merge(&slice.latencies);
+            sum.without_lag.merge(&slice.without_lag);
+        }
+        match self.metric {
+            ServiceMetric::Success => ratio(sum.all.ok, sum.all.all),
+            ServiceMetric::UsersWithinSlo => {
+                let served = sum.users.values().filter(|it| (it.all - it.ok) * 1000 <= it.all);
+                ratio(served.count(), sum.users.len())
+            }
+            ServiceMetric::Percentile(per_mille) if sum.all.all > 0 => {
+                let rank = (sum.all.all * per_mille).div_ceil(1000).max(1) - 1;
+                match sum.latencies.at_rank(rank).zip(sum.without_lag.at_rank(rank)) {
+                    Some(((_, high), (low, _))) => Measurement::millis(millis(high), 0.0).including(millis(low)),
+                    None => Measurement::Never,
+                }
+            }
+            ServiceMetric::RefusedP99 => sum
+                .latencies
+                .percentile(99)
+                .map_or(Measurement::Unresolved, |(low, high)| {
+                    Measurement::interval(millis(high), millis(high.saturating_sub(low)), 0.0)
+                }),
+            ServiceMetric::Percentile(_) | ServiceMetric::Lost | ServiceMetric::Disconnects => Measurement::Unresolved,
+        }
+    }
+}
+
+/// Returns `part / whole`, rounded down to millionths.
+#[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
+fn ratio(part: usize, whole: usize) -> Measurement {
+    match whole {
+        0 => Measurement::Unresolved,
+        _ => Measurement::count((part as f64 / whole as f64 * 1e6).floor() / 1e6),
+    }
+}
+
+/// The service levels of one system.
+pub(crate) struct ServiceLevels(Vec<ServiceLevel>);
+
+impl ServiceLevels {
+    pub(crate) fn new(plan: &RecordedPlan) -> Self {
+        let level = |budget: &Expr| {
+            Some(ServiceLevel {
+                budget: budget.text.clone(),
+                metric: ServiceMetric::of(budget)?,
+                class: Class::named(&budget.class)?,
+                group: Some(budget.group()).filter(|it| it != ALL_CLIENTS),
+                is_by_fault: budget.fault() != RUN,
+                has_samples: false,
+                slices: Slices::default(),
+            })
+        };
+        let expect = &plan.expect;
+        Self(
+            expect
+                .recovery
+                .iter()
+                .chain(&expect.slo)
+                .chain(&expect.operations)
+                .filter_map(level)
+                .collect(),
+        )
+    }
+
+    /// Takes the next samples.
+    pub(crate) fn add(&mut self, history: &History, system: &SystemView, samples: &[(Class, StoredSample)]) {
+        let load = load_window(history);
+        for level in &mut self.0 {
+            for (class, sample) in samples {
+                if load.contains(&sample.intended) && level.selects(system, *class, sample.session) {
+                    level.add(history, sample);
+                }
+            }
+        }
+    }
+
+    /// Takes the next finished operations, for their attempts that were rejected while the load ran.
+    pub(crate) fn add_refusals(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
+        for level in self.0.iter_mut().filter(|it| it.metric == ServiceMetric::RefusedP99) {
+            for attempt in operations.iter().flat_map(|it| system.attempts_of(it)) {
+                let is_refused =
+                    attempt.error.as_deref() == Some(OVERLOADED_ERROR) && attempt.done < history.load_end();
+                if is_refused && level.selects(system, attempt.class, attempt.session) {
+                    level
+                        .slice_at(history, attempt.intended)
+                        .latencies
+                        .add(attempt.done.since(attempt.sent));
+                }
+            }
+        }
+    }
+
+    /// Returns the measurements for `budget`, or `None` if the system has no operations of its class and group.
+    pub(crate) fn of(&self, budget: &Expr) -> Option<&ServiceLevel> {
+        self.0.iter().find(|it| it.budget == budget.text && it.has_samples)
+    }
+}

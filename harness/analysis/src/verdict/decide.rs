@@ -1,0 +1,293 @@
+//! Puts the results of the checks and the metrics together, and lists every reason against a pass.
+//!
+//! A result stands only if the run could have shown otherwise. For example, `liveness` is not violated but inconclusive if the
+//! harness had given up waiting for a node to start.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use firedrill_core::history::{FaultOutcome, HarnessKind};
+
+use super::{
+    budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
+    cross_check::SuspectAnswers,
+    host::{Overload, excuse_lag},
+    reason::{Cause, Circumstances, Evidence, Reason, rank},
+    reported_recovery,
+    run_analysis::RunAnalysis,
+    validity::{self, driver_failure},
+};
+use crate::{
+    checks::{self, Checks, DataLoss, Finding, Policy, Verdict},
+    metrics::{LoadSummary, Measurement, Metrics, admin::operations, recovery::SystemRecovery, repeated::repeated},
+    window::{History, SystemView},
+};
+
+/// The host counts as saturated when fewer processors than this were idle on average.
+const SATURATED_BELOW: f64 = 0.1;
+
+const DRIVER_FAILED: &str = "the driver failed";
+const STOPPED: &str = "the run was stopped at its first violation";
+
+type Recovery = BTreeMap<String, SystemRecovery>;
+
+/// Completes the checks, evaluates the budgets and decides the verdict.
+pub(super) fn decide(
+    history: History,
+    checks: Checks,
+    metrics: Metrics,
+    answers: &SuspectAnswers,
+    torn: Option<&str>,
+) -> RunAnalysis {
+    let policies = Vec::from_iter(checks.checkers().iter().map(|it| it.policy()));
+    let (mut findings, mut recovery) = std::thread::scope(|scope| {
+        let findings = scope.spawn(|| checks.finish(&history));
+        let recovery = metrics.recovery(&history, Duration::ZERO);
+        (
+            findings.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            recovery,
+        )
+    });
+    let evidence = evidence(&history);
+    let overload = Overload::of(&history);
+    for (finding, policy) in findings.iter_mut().zip(policies) {
+        doubt_finding(finding, policy, &history, &recovery, overload.as_ref());
+    }
+
+    let (load, operations) = (metrics.load.summary(&history), operations(&history));
+    let measured = Measured {
+        history: &history,
+        metrics: &metrics,
+        operations: &operations,
+    };
+    let (mut budgets, overload) = judge_budgets(measured, &load, &mut recovery, overload);
+    if evidence != Evidence::WholeLoad {
+        // A failed driver's delays cannot be told from the system's, and a stopped run had no time to recover.
+        recovery.values_mut().for_each(|it| *it = SystemRecovery::default());
+        for budget in &mut budgets {
+            (budget.verdict, budget.actual) = (BudgetVerdict::Unknown, Measurement::None);
+            if evidence == Evidence::Harness {
+                DRIVER_FAILED
+            } else {
+                STOPPED
+            }
+            .clone_into(&mut budget.why);
+        }
+    }
+
+    let mut lag = validity::excessive_lag(&history, &load);
+    let is_too_close = |it: &BudgetResult| it.verdict == BudgetVerdict::Unknown && it.actual.value().is_some();
+    let decisive_lag = lag.take_if(|_| budgets.iter().any(is_too_close));
+    let invalid = [
+        missing_checkers(&history),
+        validity::setup_problems(&history, answers, torn),
+        unlimited_storage_loss(&history),
+    ];
+    let unreliable = [
+        reported_recovery::contradictions(&history, &recovery),
+        validity::timing_problems(&history, &recovery, &metrics.load),
+    ];
+    let mut reasons = mishaps(&history);
+    reasons.extend(
+        invalid
+            .into_iter()
+            .flatten()
+            .map(|text| Cause::InvalidRun.because(text)),
+    );
+    reasons.extend(
+        unreliable
+            .into_iter()
+            .flatten()
+            .map(|text| Cause::Unreliable.because(text)),
+    );
+    reasons.extend(decisive_lag.map(|text| Cause::GeneratorLagged.because(text)));
+    reasons.extend(reasons_from_checks(&history, &findings));
+    reasons.extend(budgets.iter().filter_map(reason_from_budget));
+    let circumstances = Circumstances {
+        evidence,
+        overload: overload.map(|it| it.cause),
+        saturation: saturation(&load),
+        has_skipped_fault: history.faults.iter().any(|it| it.outcome == FaultOutcome::Skipped),
+    };
+    let ranked = rank(reasons, circumstances);
+
+    RunAnalysis {
+        data_loss: DataLoss::count(&history),
+        repeated: repeated(&history, recovery.values().flat_map(|it| &it.rows)),
+        series: metrics.series,
+        latency_log: metrics.latency_log,
+        operations,
+        history,
+        torn: torn.map(str::to_owned),
+        findings,
+        recovery,
+        budgets,
+        load,
+        reasons: ranked.reasons,
+        consequences: ranked.consequences,
+        host_warnings: ranked.harmless_overload.into_iter().chain(lag).collect(),
+    }
+}
+
+/// Returns the most that the verdict may rest on.
+fn evidence(history: &History) -> Evidence {
+    if history.has_event(HarnessKind::DriverFailed) {
+        Evidence::Harness
+    } else if history.has_event(HarnessKind::FailedFast) {
+        Evidence::Answers
+    } else {
+        Evidence::WholeLoad
+    }
+}
+
+/// Withdraws the result of a check if something other than the system may be behind it.
+fn doubt_finding(
+    finding: &mut Finding,
+    policy: Policy,
+    history: &History,
+    recovery: &Recovery,
+    overload: Option<&Overload>,
+) {
+    if policy.depends_on_speed && history.has_event(HarnessKind::FailedFast) {
+        (finding.verdict, finding.reason) = (Verdict::NotExercised, Some(STOPPED.to_owned()));
+        (finding.assertions, finding.violated, finding.counterexample) = (0, 0, None);
+    } else if finding.verdict == Verdict::Pass && history.has_event(HarnessKind::DriverFailed) {
+        (finding.verdict, finding.reason) = (Verdict::Unknown, Some(DRIVER_FAILED.to_owned()));
+    } else if finding.verdict == Verdict::Fail {
+        let overloaded = overload
+            .filter(|it| it.is_severe())
+            .map(|_| "the host was overloaded".to_owned());
+        let too_slow = validity::timed_out(history)
+            .or(overloaded)
+            .filter(|_| policy.depends_on_speed);
+        let unexplained = || validity::unexplained_outage(history, recovery).filter(|_| policy.attributes_outages);
+        if let Some(problem) = driver_failure(history).or(too_slow).or_else(unexplained) {
+            let counterexample = finding.counterexample.take().unwrap_or_default();
+            (finding.verdict, finding.reason) = (Verdict::Unknown, Some(format!("{counterexample}; but {problem}")));
+        }
+    }
+}
+
+/// Evaluates the budgets, and makes those inconclusive that the generator or the host may have broken. Returns the overload if
+/// it matters, after widening the intervals of the recovery times by what it may have added.
+fn judge_budgets(
+    measured: Measured<'_>,
+    load: &LoadSummary,
+    recovery: &mut Recovery,
+    overload: Option<Overload>,
+) -> (Vec<BudgetResult>, Option<Overload>) {
+    let mut budgets = evaluate_budgets(measured, recovery);
+    if let Some(why) = validity::why_metrics_invalid(measured.history, &measured.metrics.load) {
+        for budget in budgets.iter_mut().filter(|it| it.verdict == BudgetVerdict::Fail) {
+            budget.verdict = BudgetVerdict::Unknown;
+            budget.why.clone_from(&why);
+        }
+    }
+    excuse_lag(measured, load, &mut budgets);
+    // A moment of overload is named as the cause only if it may have broken a budget.
+    let overload = overload.filter(|it| it.excuse(measured, &mut budgets) || it.is_sustained());
+    if let Some(overload) = &overload {
+        overload.widen(measured, recovery);
+        // A budget shows the same interval as the table.
+        for (budget, widened) in budgets.iter_mut().zip(evaluate_budgets(measured, recovery)) {
+            budget.actual = widened.actual;
+        }
+    }
+    (budgets, overload)
+}
+
+/// Returns what went wrong in the harness itself, or in a driver.
+fn mishaps(history: &History) -> Vec<Reason> {
+    let unhealed = history.faults.iter().filter(|it| it.bursts == 0).filter_map(|fault| {
+        let why = fault.heal_failed.as_ref()?;
+        Some(Cause::CleanupFailed.because(format!("fault {} could not be healed: {why}", fault.id)))
+    });
+    let noted = history.harness.iter().filter_map(|event| match event.kind {
+        HarnessKind::Interrupted => Some(Cause::Interrupted.because(format!("interrupted: {}", event.text))),
+        HarnessKind::DriverFailed => Some(Cause::DriverFailed.because(&event.text)),
+        HarnessKind::Dirty => Some(Cause::CleanupFailed.because(&event.text)),
+        HarnessKind::Failure => Some(Cause::HarnessFailed.because(format!("the harness failed: {}", event.text))),
+        _ => None,
+    });
+    unhealed.chain(noted).collect()
+}
+
+/// Describes the checkers that the scenario lists, or that the recording program had, and that this program lacks.
+fn missing_checkers(history: &History) -> Vec<String> {
+    let registered = checks::registered_names();
+    let wanted = history
+        .plan()
+        .expect
+        .checks
+        .listed()
+        .iter()
+        .chain(&history.header.registered_checks);
+    let missing = wanted.filter(|name| checks::checker_named(name).is_none() && !registered.contains(&name.as_str()));
+    let describe =
+        |name| format!("check {name} is not part of this program; analyze the run with the program that recorded it");
+    BTreeSet::from_iter(missing).into_iter().map(describe).collect()
+}
+
+/// Describes each system that has lost stored messages, which its guarantee allows but no budget limits.
+fn unlimited_storage_loss(history: &History) -> Vec<String> {
+    let is_limited = |system: &SystemView| {
+        let mut budgets = history.plan().expect.slo.iter();
+        budgets.any(|it| it.class == "send" && it.limits_loss_of(&system.name))
+    };
+    let lossy = history
+        .systems
+        .values()
+        .filter(|it| !it.sessions.is_empty() && it.guarantee.is_some_and(|it| it.allows_loss));
+    let lost = lossy
+        .filter(move |it| !is_limited(it))
+        .map(|it| checks::lost_writes(it).count());
+    lost.filter(|count| *count > 0).map(|count| {
+        format!("{count} acknowledged messages are not stored, and `deliver.lost` does not count those; add a budget such as `send.lost < 100` to `expect.slo`")
+    }).collect()
+}
+
+/// Returns a reason for each check that is violated or undecided. A run that was stopped at a violation gets at least one.
+fn reasons_from_checks(history: &History, findings: &[Finding]) -> Vec<Reason> {
+    let is_stopped = history.has_event(HarnessKind::FailedFast);
+    let stopped_by = history.violations.first().filter(|_| is_stopped);
+    let mut findings = Vec::from_iter(findings);
+    findings.sort_by_key(|finding| stopped_by.is_none_or(|it| it.check != finding.name));
+    let is_requested = |name: &str| history.plan().expect.checks.listed().iter().any(|it| it == name);
+    let is_unconfirmed = is_stopped && findings.iter().all(|it| it.verdict != Verdict::Fail);
+    let reasons = findings.into_iter().filter_map(|finding| {
+        let (name, why) = (finding.name, finding.reason.as_deref().unwrap_or_default());
+        let counterexample = finding.counterexample.as_deref().unwrap_or_default();
+        match finding.verdict {
+            Verdict::Fail => Some(Cause::CheckViolated.because(format!("check {name} is violated: {counterexample}"))),
+            Verdict::Unknown => Some(Cause::CheckUndecided.because(format!("check {name} is inconclusive: {why}"))),
+            Verdict::NotExercised if is_requested(name) => {
+                Some(Cause::CheckUndecided.because(format!("check {name} was requested but not exercised: {why}")))
+            }
+            Verdict::NotExercised | Verdict::Pass => None,
+        }
+    });
+    let unconfirmed = Cause::StopUnconfirmed.because(format!("{STOPPED}, which this analysis does not confirm"));
+    reasons.chain(is_unconfirmed.then_some(unconfirmed)).collect()
+}
+
+fn reason_from_budget(budget: &BudgetResult) -> Option<Reason> {
+    let (expr, actual, why) = (&budget.expr, budget.format_actual(), &budget.why);
+    match budget.verdict {
+        BudgetVerdict::Fail if budget.actual.value().is_some() && !why.is_empty() => {
+            Some(Cause::BudgetExceeded.because(format!("budget {expr} is exceeded: {actual} ({why})")))
+        }
+        BudgetVerdict::Fail => Some(Cause::BudgetExceeded.because(format!("budget {expr} is exceeded: {actual}"))),
+        BudgetVerdict::Unknown => Some(Cause::BudgetUndecided.because(format!("budget {expr} is inconclusive: {why}"))),
+        BudgetVerdict::Pass => None,
+    }
+}
+
+fn saturation(load: &LoadSummary) -> Option<String> {
+    let idle = load.idle_processors.filter(|idle| *idle < SATURATED_BELOW)?;
+    Some(format!(
+        "the host was saturated ({idle:.2} processors idle), so times include waiting for a processor; \
+         if other programs were running, repeat the run without them"
+    ))
+}
