@@ -1,4 +1,4 @@
-//! Measures how the cost of `firedrill report` grows with the events and faults of a synthetic one-hour history. The
+//! Measures how the cost of `firedrill report` grows with the events and faults of a synthetic history. The
 //! command reads the history, runs all checks and metrics, and writes the reports. `FIREDRILL_PROGRAM` selects another
 //! build. `FIREDRILL_CGROUP` names the directory of a control group to run it in, such as one with a memory limit.
 
@@ -15,7 +15,10 @@ use std::{
 use common::{About, Bench, Result, Table};
 use firedrill_core::{
     base::Nanos,
-    history::synthetic::{Effect, OutageSpec, Script},
+    history::{
+        Class,
+        synthetic::{Effect, OutageSpec, Script},
+    },
 };
 
 const ABOUT: About = About {
@@ -23,8 +26,20 @@ const ABOUT: About = About {
     measures: "time and memory to analyze a history and write its reports",
 };
 const LENGTH_MS: u64 = 3_600_000;
-/// Millions of events, and faults. Generating the last row takes about 5 GB of memory.
-const ROWS: &[(u32, u64)] = &[(1, 1), (1, 1000), (10, 1), (10, 1000), (60, 1)];
+/// The class of the load, millions of events, and faults. Generating 60 million events of `send` takes about 5 GB of memory.
+const ROWS: &[(Class, u32, u64)] = &[
+    (Class::Send, 1, 1),
+    (Class::Send, 1, 1000),
+    (Class::Send, 10, 1),
+    (Class::Send, 10, 1000),
+    (Class::Send, 60, 1),
+    (Class::Request, 10, 1),
+    (Class::Request, 60, 1),
+    (Class::Put, 10, 1),
+    (Class::Put, 60, 1),
+];
+/// The rate of `request` and `put` loads. It is the same in each row, so more events make a longer run.
+const PER_SECOND: u32 = 25_000;
 
 fn main() -> ExitCode {
     common::main(&ABOUT, measure)
@@ -44,17 +59,35 @@ fn script(millions: u32, faults: u64) -> Script {
     }
 }
 
+/// Writes the history of one row, and returns its number of events.
+fn write(path: &Path, class: Class, millions: u32, faults: u64) -> std::io::Result<u64> {
+    if class == Class::Send {
+        return script(millions, faults).write(path);
+    }
+    let script = Script {
+        gap: Duration::from_secs(1) / PER_SECOND,
+        load_end: Nanos::from_millis(u64::from(millions) * 1_000_000_000 / u64::from(PER_SECOND)),
+        ..script(millions, faults)
+    };
+    script.write_load_of(class, path)
+}
+
 async fn measure(bench: &Bench) -> Result<()> {
     let program = std::env::var("FIREDRILL_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_firedrill").to_owned());
     let head = ["History", "Seconds", "µs per event", "Peak MiB", "report.html, MB"];
     let mut table = Table::new("firedrill report", &head);
-    for &(millions, faults) in &ROWS[..if bench.args.quick { 1 } else { ROWS.len() }] {
-        let name = format!("{millions} M events, faults: {faults}");
+    for &(class, millions, faults) in &ROWS[..if bench.args.quick { 1 } else { ROWS.len() }] {
+        let name = format!("{}, {millions} M events, faults: {faults}", class.name());
         if !bench.args.wants(&name) {
             continue;
         }
         let dir = tempfile::tempdir_in(bench.dir.path())?;
-        let events = script(millions, faults).write(&dir.path().join(firedrill_core::history::FILE_NAME))?;
+        let events = write(
+            &dir.path().join(firedrill_core::history::FILE_NAME),
+            class,
+            millions,
+            faults,
+        )?;
         let began = bench.clock.now();
         let mut command = Command::new(&program);
         let mut child = command.arg("report").arg(dir.path()).stdout(Stdio::null()).spawn()?;

@@ -190,7 +190,7 @@ impl Overload {
             };
             // A shorter gap may be one between the samples that were kept of a calm time.
             let shortest = STRIDE + all.baseline.map_or(Duration::ZERO, |it| it.normal_latency());
-            let gaps = longest_gaps(&all.thinned.samples, windows.collect());
+            let gaps = longest_gaps(all.thinned.samples.in_order(), windows.collect());
             for gap in gaps.into_iter().filter(|gap| gap.end.since(gap.start) > shortest) {
                 let overlaps = |it: &&Interval| it.during.start < gap.end && gap.start < it.during.end;
                 let lost: f64 = self.intervals.iter().filter(overlaps).map(|it| it.lost_ms).sum();
@@ -259,7 +259,7 @@ impl Overload {
 }
 
 /// Returns the longest interval without a success in each window. `samples` must be sorted by `intended`.
-fn longest_gaps(samples: &[StoredSample], mut windows: Vec<Range<Nanos>>) -> Vec<Range<Nanos>> {
+fn longest_gaps(samples: impl Iterator<Item = StoredSample>, mut windows: Vec<Range<Nanos>>) -> Vec<Range<Nanos>> {
     windows.sort_by_key(|it| it.start);
     let end = windows.iter().map(|it| it.end).max().unwrap_or_default();
     let mut gaps = vec![Range::default(); windows.len()];
@@ -280,7 +280,7 @@ fn longest_gaps(samples: &[StoredSample], mut windows: Vec<Range<Nanos>>) -> Vec
         });
     };
     let mut successes = Reorder::default();
-    for sample in samples.iter().take_while(|it| it.intended < end).filter(|it| it.ok) {
+    for sample in samples.take_while(|it| it.intended < end).filter(|it| it.ok) {
         successes.push(sample.done);
         successes.release(|done| *done < sample.intended, &mut succeed);
     }

@@ -42,5 +42,6 @@ pub use view::{History, SessionUpdate, SystemView};
 
 pub use counts::OperationCount;
 pub(crate) use slices::Slices;
+pub(crate) use table::Packed;
 
 pub use crate::register_history_extension;

@@ -70,7 +70,7 @@ impl Column {
 
 /// An immutable list of rows with `N` columns.
 #[derive(Clone, Debug)]
-pub(super) struct Packed<const N: usize> {
+pub(crate) struct Packed<const N: usize> {
     columns: [Column; N],
     /// The rows, and one spare word so that any value can be read from two.
     words: Box<[u64]>,
@@ -79,7 +79,7 @@ pub(super) struct Packed<const N: usize> {
 }
 
 impl<const N: usize> Packed<N> {
-    pub(super) fn new(rows: &[[u64; N]]) -> Self {
+    pub(crate) fn new(rows: &[[u64; N]]) -> Self {
         let mut offset = 0;
         let columns: [Column; N] = array::from_fn(|column| {
             let fitted = Column {
@@ -108,7 +108,7 @@ impl<const N: usize> Packed<N> {
     }
 
     #[inline]
-    fn value(&self, index: usize, column: usize) -> u64 {
+    pub(crate) fn value(&self, index: usize, column: usize) -> u64 {
         let column = &self.columns[column];
         if column.width == 0 {
             return column.predict(index);
@@ -122,7 +122,7 @@ impl<const N: usize> Packed<N> {
     }
 
     #[inline]
-    fn row(&self, index: usize) -> [u64; N] {
+    pub(crate) fn row(&self, index: usize) -> [u64; N] {
         let mut row = [0; N];
         for (column, value) in row.iter_mut().enumerate() {
             *value = self.value(index, column);

@@ -67,7 +67,7 @@ pub use reader::{
 };
 pub use recorder::{Recorder, RecorderLimits, Subscription};
 pub use register::{FinalValue, RegisterCall, RegisterOperation, RegisterReply};
-pub use thresholds::{min_recovered_sessions, p99_max_ms};
+pub use thresholds::{min_recovered_sessions, p99_max, p99_max_ms};
 pub use trace_context::{TraceContext, TraceIds};
 pub use traffic::{FailedTraffic, TrafficChecked, TrafficFailure};
 pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};

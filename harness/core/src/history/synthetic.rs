@@ -145,6 +145,19 @@ struct Attempt {
     commit: Option<Nanos>,
 }
 
+/// Writes a history file with the events that `generate` pushes. Returns their number.
+fn write(path: &Path, header: &Header, generate: impl FnOnce(&mut dyn FnMut(Event))) -> io::Result<u64> {
+    let mut writer = Writer::create(path)?;
+    let mut written = writer.header(header);
+    generate(&mut |event| {
+        if written.is_ok() {
+            written = writer.append(&event);
+        }
+    });
+    let count = writer.written() as u64;
+    written.and_then(|()| writer.finish()).map(|()| count)
+}
+
 impl Script {
     pub fn header(&self) -> Header {
         Header {
@@ -170,15 +183,84 @@ impl Script {
 
     /// Writes the history file, without holding its events in memory. Returns their number.
     pub fn write(&self, path: &Path) -> io::Result<u64> {
-        let mut writer = Writer::create(path)?;
-        let mut written = writer.header(&self.header());
-        self.each_event(&mut |event| {
-            if written.is_ok() {
-                written = writer.append(&event);
-            }
+        write(path, &self.header(), |push| self.each_event(push))
+    }
+
+    /// Like [`Script::write`], but the load is of the class `request` or `put`, and goes to three nodes without sessions. It
+    /// has no probe and no retries, and every outage refuses it.
+    pub fn write_load_of(&self, class: Class, path: &Path) -> io::Result<u64> {
+        const KEYS: u64 = 1000;
+        let mut header = self.header();
+        (header.plan.loads[0].class, header.plan.steady_state.require) = (class, Vec::new());
+        let mut setup = Self {
+            users: 0,
+            ..self.clone()
+        }
+        .setup_events();
+        setup.sort_by_key(Event::at);
+        let (mut setup, mut rng) = (
+            setup.into_iter().peekable(),
+            RngStreams::new(self.seed).stream("latency"),
+        );
+        let times = (0..).map(|id| {
+            (
+                id,
+                Nanos(Nanos::from_millis(600).0 + id * Nanos::from_duration(self.gap).0),
+            )
         });
-        let count = writer.written() as u64;
-        written.and_then(|()| writer.finish()).map(|()| count)
+        let load = times.take_while(|(_, at)| *at < self.load_end);
+        let (log_of, position_of) = (|id: u64| format!("l:{}", id % KEYS), |id: u64| 1 + id / KEYS);
+        write(path, &header, |push| {
+            let mut stored = vec![Vec::new(); KEYS as usize];
+            for (id, at) in load {
+                std::iter::from_fn(|| setup.next_if(|it| it.at() <= at)).for_each(&mut *push);
+                let is_ok = self.active_at(at).is_none();
+                let mut it = build::operation(id, class, 1 + id % 100, at, Subject::Nothing);
+                if class == Class::Put {
+                    it.subject = Subject::Item {
+                        item: id,
+                        log: log_of(id),
+                        author: 0,
+                        recipients: Vec::new(),
+                        group: false,
+                        client_id: id,
+                        hash: xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()),
+                        position: is_ok.then_some(position_of(id)),
+                        repeated: None,
+                    };
+                    stored[(id % KEYS) as usize].extend(is_ok.then_some(id));
+                }
+                (it.node, it.answered_by) = (Some(format!("n{}", 1 + id % 3)), None);
+                it.done = at.plus(self.service.mul_f64(0.5 + unit(&mut rng)));
+                (it.outcome, it.error) = if is_ok {
+                    (Outcome::Ok, None)
+                } else {
+                    (Outcome::Failed, Some("refused".to_owned()))
+                };
+                push(Event::Op(it));
+            }
+            let began = self.load_end.plus(Duration::from_millis(3200));
+            std::iter::from_fn(|| setup.next_if(|it| it.at() <= began)).for_each(&mut *push);
+            for ids in stored.into_iter().filter(|ids| !ids.is_empty()) {
+                let items = ids.iter().map(|id| ReadItem {
+                    position: position_of(*id),
+                    author: 0,
+                    item: Some(*id),
+                    hash: xxhash_rust::xxh3::xxh3_64(&id.to_le_bytes()),
+                });
+                push(Event::Read(ReadBack {
+                    began,
+                    ended: began.plus(self.service),
+                    system: "main".to_owned(),
+                    log: log_of(ids[0]),
+                    complete: true,
+                    after: None,
+                    items: items.collect(),
+                    changes: Vec::new(),
+                }));
+            }
+            setup.for_each(push);
+        })
     }
 
     fn each_event(&self, push: &mut dyn FnMut(Event)) {

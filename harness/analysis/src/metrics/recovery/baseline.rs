@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::{Nanos, expr::Op, millis},
-    history::{Class, p99_max_ms},
+    base::{Nanos, expr::Op},
+    history::{Class, p99_max},
 };
 
 use crate::{
@@ -69,7 +69,7 @@ impl SteadySamples {
             .reduce(f64::min);
         Some(Baseline {
             success_min: configured.0.or(inherited).unwrap_or_else(|| success.min(SUCCESS_MIN)),
-            p99_max: configured.1.unwrap_or_else(|| default_limit(p99)),
+            p99_max: configured.1.unwrap_or_else(|| p99_max(p99)),
             success,
             p99,
             operations: self.operations,
@@ -96,7 +96,7 @@ impl Baseline {
 
     /// Returns the longest latency that the steady phase makes unremarkable. A scenario may allow far more.
     pub(crate) fn normal_latency(&self) -> Duration {
-        default_limit(self.p99).min(self.p99_max)
+        p99_max(self.p99).min(self.p99_max)
     }
 
     /// Returns whether the system failed the operation or held it up, even if only within `p99_max`.
@@ -122,10 +122,6 @@ impl Baseline {
     pub(crate) fn onset(&self, sample: &Sample<'_>) -> Nanos {
         self.noticed_at(sample).max(sample.intended.plus(sample.lag))
     }
-}
-
-pub(crate) fn default_limit(steady_p99: Duration) -> Duration {
-    Duration::from_secs_f64(p99_max_ms(millis(steady_p99)) / 1e3)
 }
 
 /// Returns the strictest success ratio and p99 that the scenario requires in the steady state. The strictest condition counts.

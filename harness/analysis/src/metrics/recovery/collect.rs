@@ -247,7 +247,7 @@ impl Collectors {
             baseline: it.baseline,
             backlog: it.backlog.map(BacklogBuilder::finish),
         });
-        collected.filter(|it| !it.thinned.samples.is_empty()).collect()
+        collected.filter(|it| it.thinned.samples.len() > 0).collect()
     }
 }
 

@@ -26,6 +26,7 @@ mod row;
 mod row_builder;
 mod sample;
 mod sample_index;
+mod sample_store;
 mod stall;
 mod starvation;
 mod status;

@@ -16,12 +16,16 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::base::{LookupMap, Nanos};
+use firedrill_core::{
+    base::{LookupMap, Nanos},
+    history::p99_max,
+};
 
 use crate::{
     metrics::recovery::{
-        baseline::{Baseline, default_limit},
+        baseline::Baseline,
         sample::{IDLE_SPACINGS, Key, NEIGHBOURHOOD, Sample, StoredSample},
+        sample_store::SampleStore,
     },
     window::{Name, SystemView},
 };
@@ -153,7 +157,7 @@ impl Track {
         is_wanted
     }
 
-    fn keep(&mut self, until: Nanos, latest: &[StoredSample], kept: &mut Vec<StoredSample>) {
+    fn keep(&mut self, until: Nanos, latest: &[StoredSample], kept: &mut SampleStore) {
         kept.extend(self.spare.take().map(|slot| latest[slot]));
         self.wanted = self.wanted.max(Some(until));
     }
@@ -205,7 +209,7 @@ impl Shard {
         at > last.plus(PAUSE_MIN) && at.since(last).as_nanos() * operations > limit()
     }
 
-    fn add(&mut self, sample: &StoredSample, is_kept: bool, kept: &mut Vec<StoredSample>) {
+    fn add(&mut self, sample: &StoredSample, is_kept: bool, kept: &mut SampleStore) {
         self.totals.operations += usize::from(sample.intended != self.span.1);
         (self.samples, self.span.1) = (self.samples + 1, sample.intended);
         if sample.intended <= self.wanted {
@@ -224,7 +228,7 @@ impl Shard {
     }
 
     /// Keeps or drops the oldest recent sample.
-    fn pass(&mut self, is_needed: bool, kept: &mut Vec<StoredSample>) {
+    fn pass(&mut self, is_needed: bool, kept: &mut SampleStore) {
         let Some((sample, is_kept)) = self.recent.pop_front() else {
             return;
         };
@@ -251,7 +255,7 @@ impl Shard {
         self.recent.iter_mut().rev().take(samples).for_each(|it| it.1 = true);
     }
 
-    fn keep(&mut self, until: Nanos, kept: &mut Vec<StoredSample>) {
+    fn keep(&mut self, until: Nanos, kept: &mut SampleStore) {
         while !self.recent.is_empty() {
             self.pass(true, kept);
         }
@@ -287,8 +291,7 @@ pub(crate) struct Thinner {
     /// The edges that are not yet near, and those not yet reached. Both are sorted in descending order.
     distant_edges: Vec<Nanos>,
     edges: Vec<Nanos>,
-    /// In any order and with repetitions. Until the end, `dropped` holds the rank.
-    kept: Vec<StoredSample>,
+    kept: SampleStore,
     /// The latest sample of each route and client.
     latest: Vec<StoredSample>,
     all: Track,
@@ -309,7 +312,7 @@ pub(crate) struct Thinner {
 
 impl Thinner {
     pub(crate) fn new(baseline: Option<&Baseline>) -> Self {
-        let normal_latency = baseline.map_or(default_limit(Duration::ZERO), Baseline::normal_latency);
+        let normal_latency = baseline.map_or(p99_max(Duration::ZERO), Baseline::normal_latency);
         Self {
             normal_latency,
             p99: baseline.map_or(normal_latency, |it| it.p99.min(normal_latency)),
@@ -444,24 +447,16 @@ impl Thinner {
         (route, client)
     }
 
-    /// Returns the kept samples in their original order.
     pub(crate) fn finish(mut self) -> Thinned {
         self.edges = vec![Nanos(0)];
         self.advance(Nanos(u64::MAX));
         for shard in &mut self.shards {
             shard.keep(Nanos(0), &mut self.kept);
         }
-        let mut kept = self.kept;
-        kept.sort_unstable_by_key(|s| s.dropped);
-        kept.dedup_by_key(|s| s.dropped);
-        kept.shrink_to_fit();
-        for (index, sample) in (0..).zip(&mut kept) {
-            sample.dropped -= index;
-        }
         let total = |track: &Track| (track.count, track.span.1.since(track.span.0));
         let series = self.track_of.into_iter();
         Thinned {
-            samples: kept,
+            samples: self.kept,
             operations: self.operations,
             shards: self.shards.into_iter().map(|it| it.totals).collect(),
             series: series.map(|(key, index)| (key, total(&self.tracks[index]))).collect(),
@@ -471,8 +466,7 @@ impl Thinner {
 
 /// The samples that a [`Thinner`] has kept, and the fields of their [`Totals`].
 pub(crate) struct Thinned {
-    /// Sorted by `intended`.
-    pub(crate) samples: Vec<StoredSample>,
+    pub(crate) samples: SampleStore,
     operations: usize,
     shards: Vec<ShardTotals<u32>>,
     series: Vec<(Key<u32>, (usize, Duration))>,
@@ -482,9 +476,16 @@ impl Thinned {
     /// Keeps every sample.
     #[cfg(test)]
     pub(crate) fn not_at_all(samples: Vec<StoredSample>) -> Self {
+        let mut store = SampleStore::default();
+        store.extend(
+            samples
+                .iter()
+                .zip(0..)
+                .map(|(it, dropped)| StoredSample { dropped, ..*it }),
+        );
         Self {
             operations: samples.chunk_by(|a, b| a.intended == b.intended).count(),
-            samples,
+            samples: store,
             shards: Vec::new(),
             series: Vec::new(),
         }
@@ -506,7 +507,7 @@ impl Thinned {
                 .map(|(key, total)| (key.resolve(system), *total))
                 .collect(),
         };
-        (self.samples.iter().map(|it| it.resolve(system)).collect(), totals)
+        (self.samples.in_order().map(|it| it.resolve(system)).collect(), totals)
     }
 }
 

@@ -16,7 +16,7 @@ use firedrill_core::{
     history::{Class, FaultOutcome, FaultScope, FaultWindow, Observed, SessionsSetUp},
 };
 
-use super::{NEVER, requested_at, work::Work};
+use super::work::{NEVER, Work, requested_at};
 use crate::window::{History, Item, SystemView};
 
 /// A node that reported leadership this recently before a fault may still have been the leader.

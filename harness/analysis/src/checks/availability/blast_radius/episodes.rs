@@ -12,10 +12,8 @@ use firedrill_core::{
 };
 
 use super::{
-    NEVER,
     affected::{affected, logins},
-    requested_at,
-    work::{Run, Work},
+    work::{NEVER, Run, Work, requested_at},
 };
 use crate::window::History;
 

@@ -9,7 +9,7 @@ mod episodes;
 mod losses;
 mod work;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use firedrill_core::{
     base::Nanos,
@@ -20,17 +20,12 @@ use self::{
     affected::{Affected, holds_replicas},
     episodes::Episodes,
     losses::{Counts, Excess, Losses, Standard},
-    work::{Run, Traffic, WorkLog},
+    work::{IN_FLIGHT, NEVER, Run, Traffic, WorkLog, requested_at},
 };
 use crate::{
     checks::{CheckAccumulator, Checker, Monitor, Policy, describe},
     window::{History, Input, SystemView},
 };
-
-/// The baseline ends this long before the first fault is requested, because the fault may hit what is in flight.
-const IN_FLIGHT: Duration = Duration::from_millis(250);
-
-const NEVER: Nanos = Nanos(u64::MAX);
 
 pub(crate) struct BlastRadius;
 
@@ -226,8 +221,4 @@ fn warn_of_unjudged_faults(history: &History, system: &SystemView, episodes: &Ep
     if !warnings.is_empty() {
         tally.warn(|| warnings.join("; "));
     }
-}
-
-fn requested_at(fault: &FaultWindow) -> Nanos {
-    fault.requested.or(fault.effective).unwrap_or_default()
 }

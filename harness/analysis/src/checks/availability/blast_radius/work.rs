@@ -7,11 +7,19 @@ use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
-    history::{Outcome, SessionsSetUp},
+    history::{FaultWindow, Outcome, SessionsSetUp},
 };
 
-use super::{IN_FLIGHT, requested_at};
 use crate::window::{History, LogicalOp, Name, SystemView};
+
+/// The baseline ends this long before the first fault is requested, because the fault may hit what is in flight.
+pub(super) const IN_FLIGHT: Duration = Duration::from_millis(250);
+
+pub(super) const NEVER: Nanos = Nanos(u64::MAX);
+
+pub(super) fn requested_at(fault: &FaultWindow) -> Nanos {
+    fault.requested.or(fault.effective).unwrap_or_default()
+}
 
 /// The operations or deliveries of one shard and client group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
