@@ -120,7 +120,10 @@ impl Analyzer {
 
     /// Returns the recovery metrics as the final analysis would compute them if the load had ended at `until`, or else now.
     pub fn recovery_so_far(&mut self, until: Option<Nanos>) -> RecoverySoFar<'_> {
-        let mut preview = self.observers.metrics.preview();
+        let mut preview = match self.builder.must_start_over(until) {
+            true => MetricsFold::default().preview(),
+            false => self.observers.metrics.preview(),
+        };
         let history = self.builder.so_far(until, &mut |history, system, inputs| {
             preview.observe(history, system, inputs)
         });

@@ -163,12 +163,14 @@ fn silences(history: &History, system: &SystemView) -> BTreeMap<String, Vec<Sile
         all.entry(node.to_owned()).or_default().push(Silence { why, during });
     };
     // A supervisor may replace a node that exits by itself long before the harness notices.
-    let exits = system.processes.iter();
+    let (exits, pod_restarts) = (system.processes.iter(), Vec::from_iter(system.events::<PodRestart>()));
     for exit in exits.filter(|it| matches!(it.change, ProcessChange::Ended { asked_for: true, .. })) {
-        let faults = history.faults_of(&system.name);
+        // A flap's own heal moves with each burst, which would lengthen a silence that has been judged.
+        let faults = history.faults_of(&system.name).filter(|it| it.bursts == 0);
         let faults = faults.filter(|it| it.targets.contains(&exit.node) && it.healed.is_none_or(|at| at >= exit.at));
-        let pods = system.events::<PodRestart>();
-        let pods = pods.filter(|it| it.node == exit.node && it.at >= exit.at);
+        let pods = pod_restarts
+            .iter()
+            .filter(|it| it.node == exit.node && it.at >= exit.at);
         let ends = faults
             .filter_map(|it| it.heal_requested)
             .chain(pods.map(|it| it.released));

@@ -243,3 +243,26 @@ fn event_that_comes_too_late_is_not_missed() {
         assert!(assert_same_as_waiting(&header, &events, &what).1, "{what}");
     }
 }
+
+#[test]
+fn recovery_so_far_includes_late_sends_and_ends_where_it_is_asked_to() {
+    let (header, mut events) = generated(0);
+    events.retain(|it| it.at() < at(35_000));
+    let so_far = |events: &[Event], window: fn(Header) -> HistoryBuilder, until| {
+        fed(&header, events, window).recovery_so_far(until).rows
+    };
+    let until = Some(at(20_000));
+    assert_eq!(
+        so_far(&events, HistoryBuilder::new, until),
+        so_far(&events, HistoryBuilder::holding, until)
+    );
+    operations_between(&mut events, 20_000, 22_000).for_each(|it| it.outcome = Outcome::Unknown);
+    delay(
+        &mut events,
+        |event| matches!(event, Event::Op(it) if it.outcome == Outcome::Unknown),
+    );
+    assert_eq!(
+        so_far(&events, HistoryBuilder::new, None),
+        so_far(&events, HistoryBuilder::holding, None)
+    );
+}

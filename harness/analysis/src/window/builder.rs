@@ -342,7 +342,8 @@ impl HistoryBuilder {
         let is_late = event.at() < self.known_until;
         match event {
             Event::Op(it) => {
-                it.intended < self.known_until && it.intended < self.system(&it.system).1.watermarks.operations()
+                it.intended < self.known_until
+                    && it.intended < self.system(&it.system).1.watermarks.finished_operations()
             }
             Event::HealthCheck(it) => it.sent < self.system(&it.system).1.watermarks.operations(),
             Event::Delivered(it) => {
@@ -616,12 +617,19 @@ impl HistoryBuilder {
         }
     }
 
+    /// Returns whether what was passed on is unfit for [`HistoryBuilder::so_far`], and can all be passed on again instead.
+    pub fn must_start_over(&self, load_end: Option<Nanos>) -> bool {
+        let is_past_the_end = |feed: &Feed| load_end.is_some_and(|end| end < feed.watermarks.operations());
+        (self.is_outdated || self.feeds.iter().any(is_past_the_end)) && self.feeds.iter().all(|it| !it.has_forgotten)
+    }
+
     /// Returns the history so far, as if the load had ended at `load_end`, or else with the last event. It has everything that
     /// metrics need, but nothing that depends on the final reads.
     ///
     /// `observer` gets the operations and deliveries that are ahead of the watermarks, as if they were finished. They will be
-    /// passed on again when they are.
+    /// passed on again when they are. If [`HistoryBuilder::must_start_over`], `observer` gets those behind the watermarks too.
     pub fn so_far(&mut self, load_end: Option<Nanos>, observer: &mut Observer<'_>) -> &History {
+        let starts_over = self.must_start_over(load_end);
         self.derive_timeline();
         self.sort_lists();
         let load_end = load_end.unwrap_or(self.history.ended);
@@ -634,7 +642,11 @@ impl HistoryBuilder {
         self.history.revision += 1;
         let history = &self.history;
         for (system, feed) in history.systems.values().zip(&self.feeds) {
-            let mut watermarks = feed.watermarks.clone();
+            let mut watermarks = if starts_over {
+                Watermarks::default()
+            } else {
+                feed.watermarks.clone()
+            };
             watermarks.pass_operations(system, Limits::END, |it| {
                 observer(history, system, &[Input::Operations(it)])
             });

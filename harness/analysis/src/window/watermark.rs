@@ -114,6 +114,12 @@ impl Watermarks {
         self.operations.passed
     }
 
+    /// Returns the time before which all operations were taken to be finished. Until the steady phase is passed on, it is ahead
+    /// of [`Watermarks::operations`].
+    pub(super) fn finished_operations(&self) -> Nanos {
+        self.operations.passed.max(self.operations.checked)
+    }
+
     /// Returns the time before which all deliveries have been passed on.
     pub(super) const fn deliveries(&self) -> Nanos {
         self.deliveries.passed

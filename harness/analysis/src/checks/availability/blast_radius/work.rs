@@ -85,7 +85,9 @@ pub(super) struct WorkLog {
     groups: Vec<BTreeSet<String>>,
     /// The times with which the check compares the times of an operation, in order.
     cuts: Vec<Nanos>,
-    /// The [`History::revision`] that `cuts` are from.
+    /// The times at which a fault may have ended, in order. From each, the check looks for calm in steps of `settle.stable_for`.
+    ends: Vec<Nanos>,
+    /// The [`History::revision`] that `cuts` and `ends` are from.
     revision: u64,
 }
 
@@ -94,9 +96,21 @@ impl WorkLog {
     pub(super) fn add(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
         if std::mem::replace(&mut self.revision, history.revision) != history.revision {
             let requests = history.faults.iter().map(requested_at);
-            let near_faults = requests.flat_map(|at| [at.minus(IN_FLIGHT), at.plus(2 * history.stable_for())]);
+            let near_faults = requests.flat_map(|at| {
+                [
+                    at.minus(IN_FLIGHT),
+                    at.minus(history.stable_for()),
+                    at.plus(2 * history.stable_for()),
+                ]
+            });
             self.cuts = near_faults.chain(history.changes.iter().copied()).collect();
             self.cuts.sort_unstable();
+            let whole_faults = history.faults.iter().filter(|it| it.parent.is_none());
+            self.ends = whole_faults
+                .flat_map(|it| [it.effective, it.healed])
+                .flatten()
+                .collect();
+            self.ends.sort_unstable();
         }
         for operation in operations.iter().filter(|it| is_by_user(it)) {
             let entry = Entry {
@@ -109,26 +123,39 @@ impl WorkLog {
                 count: 1,
                 is_lost: operation.outcome != Outcome::Ok,
             };
-            match self.open_entry_like(system, &entry) {
+            match self.open_entry_like(system, &entry, self.interval_around(history, entry.intended)) {
                 Some(open) => self.entries[open].count += 1,
                 None => self.entries.push(entry),
             }
         }
     }
 
+    /// Returns the interval around `at` in which the check cannot tell one time from another.
+    fn interval_around(&self, history: &History, at: Nanos) -> Range<Nanos> {
+        let step_around = |origin: Nanos, length: Duration| {
+            let length = Nanos::from_duration(length).0.max(1);
+            let start = at.0 - (at.0 - origin.0) % length;
+            Nanos(start)..Nanos(start.saturating_add(length))
+        };
+        let (earlier, later) = self.cuts.split_at(self.cuts.partition_point(|cut| *cut <= at));
+        let between_cuts = earlier.last().copied().unwrap_or_default()..later.first().copied().unwrap_or(NEVER);
+        let last_end = self.ends[..self.ends.partition_point(|end| *end <= at)].last();
+        let steps = last_end.map(|end| step_around(*end, history.stable_for()));
+        let second = step_around(Nanos(0), Duration::from_secs(1));
+        steps
+            .into_iter()
+            .chain([second])
+            .fold(between_cuts, |a, b| a.start.max(b.start)..a.end.min(b.end))
+    }
+
     /// Returns the index of the entry that can stand for `next` too. Otherwise `next` must become the next entry.
-    fn open_entry_like(&mut self, system: &SystemView, next: &Entry) -> Option<usize> {
-        let (earlier, later) = self
-            .cuts
-            .split_at(self.cuts.partition_point(|cut| *cut <= next.intended));
-        let second = Nanos::from_millis(next.intended.since(Nanos(0)).as_secs() * 1000);
-        let since = earlier.last().map_or(second, |cut| second.max(*cut));
+    fn open_entry_like(&mut self, system: &SystemView, next: &Entry, interval: Range<Nanos>) -> Option<usize> {
         // A later success ends a streak of losses, so it must not count as an earlier one.
-        if std::mem::replace(&mut self.open_since, since) != since || next.is_lost {
+        if std::mem::replace(&mut self.open_since, interval.start) != interval.start || next.is_lost {
             self.open.clear();
         }
         // A fault can target any one session, at any time.
-        if next.is_lost || !system.sessions.is_empty() || later.first().is_some_and(|cut| *cut <= next.done) {
+        if next.is_lost || !system.sessions.is_empty() || next.done >= interval.end {
             return None;
         }
         let groups = system.session_groups.get(&next.sender).map_or(0, |own| {
@@ -214,4 +241,54 @@ fn deliveries<'a>(
             count: 1,
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_core::history::{Class, Event, FaultChange, Header, Subject, build};
+
+    use super::*;
+    use crate::window::{HistoryBuilder, Input};
+
+    #[test]
+    fn merged_successes_count_alike_in_every_period_that_the_check_uses() {
+        let at = Nanos::from_millis;
+        let request = |ms: u64| build::operation(ms, Class::Request, 1 + ms % 5, at(ms), Subject::Nothing);
+        let mut events = Vec::from_iter((0..20_000).map(|ms| Event::Op(request(ms))));
+        let changes = [
+            (7100, FaultChange::Requested),
+            (7110, build::installed(at(7110))),
+            (9350, build::healed(at(9350))),
+        ];
+        events.extend(changes.map(|(ms, change)| Event::Fault(build::fault(at(ms), "1-kill", "n1", change))));
+        let mut log = WorkLog::default();
+        let history = HistoryBuilder::fold(Header::default(), events, &mut |history, system, inputs| {
+            if let [Input::Operations(operations)] = inputs {
+                log.add(history, system, operations);
+            }
+        });
+        assert!(log.entries.len() < 100);
+        let run = Run {
+            history: &history,
+            system: &history.systems["main"],
+            log: &log,
+        };
+        let stable = u64::try_from(history.stable_for().as_millis()).unwrap();
+        for ms in [
+            7100 - stable,
+            7100 - 250,
+            7100,
+            9350 + stable,
+            9350 + 3 * stable,
+            7100 + 2 * stable,
+        ] {
+            let scheduled: u64 = run.work(Nanos(0)..at(ms), false).map(|it| it.count).sum();
+            let decided: u64 = run
+                .work(Nanos(0)..NEVER, false)
+                .filter(|it| it.decided < at(ms))
+                .map(|it| it.count)
+                .sum();
+            assert_eq!((scheduled, decided), (ms, ms - 1), "before {ms} ms");
+        }
+    }
 }
