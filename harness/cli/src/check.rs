@@ -3,7 +3,6 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use firedrill_analysis::verdict::{self, RunAnalysis};
@@ -12,12 +11,12 @@ use firedrill_core::{
     history::{FILE_NAME, HistoryError, OLD_FILE_NAME},
 };
 use firedrill_report as report;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::{
     error::{Ended, FileError, fail},
     jepsen,
     output::{Format, github, note, out, out_json},
+    spinner::spinner,
 };
 
 const EXAMPLES: &str = "\
@@ -100,16 +99,6 @@ fn check_runs(args: &Args) -> Exit {
 pub(crate) fn analyze(run: &Path) -> Result<RunAnalysis, HistoryError> {
     let _spinner = spinner(format!("analyzing {}", run.display()));
     verdict::analyze(run)
-}
-
-/// Shows `message` until the result is dropped, if standard error is a terminal.
-pub(crate) fn spinner(message: String) -> ProgressBar {
-    let spinner = ProgressBar::new_spinner()
-        .with_style(ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}").expect("a valid template"))
-        .with_message(message)
-        .with_finish(ProgressFinish::AndClear);
-    spinner.enable_steady_tick(Duration::from_millis(200));
-    spinner
 }
 
 /// Returns the exit code of a command that has otherwise succeeded on the history of `run`. If that is `torn`, says so

@@ -37,6 +37,7 @@ mod runtime;
 mod scenarios;
 mod schema;
 mod serve;
+mod spinner;
 mod validate;
 mod watch;
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use firedrill::scenario::schema;
 use firedrill_core::base::{
     Exit,
-    expr::{METRICS, Scope, Unit},
+    expr::{METRICS, Metric, Scope, Unit},
 };
 use serde_json::Value;
 
@@ -56,7 +56,7 @@ pub(crate) fn markdown() -> String {
                 Unit::Count => "number",
             };
             let sections = match metric.scope {
-                Scope::Service if matches!(metric.name, "success" | "p99") => "steady_state, slo",
+                Scope::Service if matches!(metric.id, Metric::Success | Metric::P99) => "steady_state, slo",
                 Scope::Service => "slo",
                 Scope::Recovery => "recovery",
                 Scope::Operation => "operations",

@@ -24,7 +24,7 @@ use opentelemetry_sdk::{
 };
 use tokio::sync::oneshot;
 
-use crate::ExportError;
+use crate::error::ExportError;
 
 /// Maximum number of spans in one request.
 pub(crate) const BATCH_MAX: usize = 512;

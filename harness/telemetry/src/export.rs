@@ -12,7 +12,7 @@ use firedrill_core::{
     base::{RunClock, lock},
     history::{Event, Header, RecordedHistory, Recorder, Subscription, TraceIds},
 };
-use firedrill_otlp::{Health, SetupError, Signal};
+use firedrill_otlp::{Health, Signal};
 use firedrill_report::{
     RenderError,
     trace::{self, Span},
@@ -22,7 +22,8 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{
     collector::{BATCH_MAX, MetricSender, SpanSender},
     endpoint,
-    metrics::RunMetrics,
+    error::{ExportError, FLUSH_TIMEOUT},
+    metrics::{ClientState, RunMetrics},
     operations::{OperationTraces, Output},
 };
 
@@ -32,53 +33,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SPAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Capacity of the queue of spans to send. Further ones are dropped.
 const QUEUE_MAX: usize = 16_384;
-/// How long the end of a run waits for the collector. The chat service's nodes wait up to 0.6 s before that.
-const FLUSH_TIMEOUT: Duration = Duration::from_millis(1300);
-
-/// Why telemetry did not reach the collector.
-#[derive(Debug, thiserror::Error)]
-pub enum ExportError {
-    /// No collector is configured.
-    #[error("no collector is configured; set OTEL_EXPORTER_OTLP_ENDPOINT, for example to http://localhost:4317")]
-    NoEndpoint,
-    /// A setting is invalid.
-    #[error(transparent)]
-    Setup(#[from] SetupError),
-    /// The history's header is invalid.
-    #[error(transparent)]
-    Header(#[from] RenderError),
-    /// A request with this signal failed after its retries.
-    #[error("failed to send {0} to the collector ({1})")]
-    Rejected(&'static str, String),
-    /// The queue overflowed.
-    #[error("{0} spans were dropped because the collector was too slow")]
-    Dropped(u64),
-    /// The last requests were not answered in time.
-    #[error("the collector did not answer within {FLUSH_TIMEOUT:?} of the end of the run")]
-    TimedOut,
-    /// A thread could not be started, or it panicked.
-    #[error("the export thread failed: {0}")]
-    Thread(#[source] io::Error),
-}
-
-impl ExportError {
-    /// Returns whether the settings or the input are at fault, and not the collector.
-    #[must_use]
-    pub const fn is_setup(&self) -> bool {
-        matches!(self, Self::NoEndpoint | Self::Setup(_) | Self::Header(_))
-    }
-}
-
-/// What the workloads know about their clients at one moment.
-#[derive(Clone, Copy, Debug)]
-pub struct ClientState {
-    /// Deliveries of acknowledged messages that have not arrived.
-    pub backlog: u64,
-    /// Sessions with an open stream.
-    pub sessions_connected: u64,
-    /// All sessions.
-    pub sessions_total: u64,
-}
 
 /// Derives spans and metrics from events.
 struct Signals {

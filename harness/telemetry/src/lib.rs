@@ -5,10 +5,12 @@
 
 mod collector;
 mod endpoint;
+mod error;
 mod export;
 mod metrics;
 mod operations;
 
 pub use endpoint::MetricsEndpoint;
-pub use export::{ClientState, ExportError, LiveExport, export};
-pub use metrics::{METRICS, Metric};
+pub use error::ExportError;
+pub use export::{LiveExport, export};
+pub use metrics::{ClientState, METRICS, Metric};

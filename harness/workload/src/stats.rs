@@ -7,7 +7,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{Expr, RunClock, lock},
+    base::{Expr, RunClock, expr::Metric, lock},
     history::{Class, p99_max_ms},
 };
 
@@ -62,7 +62,7 @@ impl WorkloadStats {
     pub fn end_baseline(&self, mut now: Progress, conditions: &[Expr]) -> Progress {
         let mut meter = lock(&self.meter);
         let p99_ms = meter.end_baseline();
-        let is_limit = |it: &&Expr| it.class == Class::Deliver.name() && it.metric.name == "p99";
+        let is_limit = |it: &&Expr| it.class == Class::Deliver.name() && it.metric.id == Metric::P99;
         let required = conditions.iter().filter(is_limit).map(|it| it.value).reduce(f64::min);
         meter.deliveries.limit = p99_ms.get(&Class::Deliver).map(|usual| {
             let limit = Duration::from_secs_f64(required.unwrap_or(p99_max_ms(*usual)) / 1e3);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::expr::{Expr, Unit},
+    base::expr::{Expr, Metric, Unit},
     history::{Class, min_recovered_sessions, p99_max_ms},
 };
 
@@ -48,7 +48,7 @@ fn unmet_one(systems: &[SystemProgress], condition: &Expr) -> Vec<String> {
         } else {
             String::new()
         };
-        match actual(class, condition.metric.name) {
+        match actual(class, condition.metric.id) {
             Some(actual) if condition.holds(actual) => None,
             Some(actual) => Some(format!(
                 "{}{of} is {}, but `{}` is required",
@@ -105,7 +105,9 @@ pub fn unsettled(
     for ((name, before), (_, now)) in before.iter().zip(now) {
         for (class, was) in &before.classes {
             let has_p99_condition = |it: &Expr| {
-                it.class == class.name() && it.metric.name == "p99" && it.system().is_none_or(|wanted| wanted == name)
+                it.class == class.name()
+                    && it.metric.id == Metric::P99
+                    && it.system().is_none_or(|wanted| wanted == name)
             };
             let now = now.classes.get(class).and_then(|it| it.p99_ms);
             let Some((limit, now)) = was.p99_ms.map(p99_max_ms).zip(now) else {
@@ -132,11 +134,11 @@ fn with_unit(value: f64, unit: Unit) -> String {
 }
 
 /// Returns a metric's value, as a ratio or in milliseconds.
-fn actual(class: &ClassProgress, metric: &str) -> Option<f64> {
+fn actual(class: &ClassProgress, metric: Metric) -> Option<f64> {
     match metric {
-        "success" => class.success,
-        "p50" => class.p50_ms,
-        "p99" => class.p99_ms,
+        Metric::Success => class.success,
+        Metric::P50 => class.p50_ms,
+        Metric::P99 => class.p99_ms,
         _ => None,
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Range;
 use firedrill_core::{
     base::{
         LookupMap, Nanos,
-        expr::{Expr, Scope},
+        expr::{Expr, Metric, Scope},
         millis,
     },
     history::{Class, OVERLOADED_ERROR},
@@ -21,39 +21,14 @@ use super::{
 };
 use crate::window::{History, LogicalOp, Slices, SystemView};
 
-/// What a budget measures.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ServiceMetric {
-    /// The share of successful operations.
-    Success,
-    /// The share of the users that had at least 99.9 % successful operations.
-    UsersWithinSlo,
-    /// The latency at this quantile, in thousandths. Failed operations count as infinitely slow.
-    Percentile(usize),
-    /// The p99 latency of the attempts that were rejected for overload.
-    RefusedP99,
-    /// The lost writes or deliveries, which the checks count.
-    Lost,
-    /// The connections that sessions lost, which their events show.
-    Disconnects,
-}
-
-impl ServiceMetric {
-    /// Returns the metric of a budget, unless it is about recovery or an admin operation.
-    pub(crate) fn of(budget: &Expr) -> Option<Self> {
-        Some(match budget.metric.name {
-            _ if budget.metric.scope != Scope::Service => return None,
-            "success" => Self::Success,
-            "users_within_slo" => Self::UsersWithinSlo,
-            "p50" => Self::Percentile(500),
-            "p90" => Self::Percentile(900),
-            "p99" => Self::Percentile(990),
-            "p999" => Self::Percentile(999),
-            "refused_p99" => Self::RefusedP99,
-            "lost" => Self::Lost,
-            "disconnects" => Self::Disconnects,
-            _ => return None,
-        })
+/// Returns the quantile of a latency percentile, in thousandths. Failed operations count as infinitely slow.
+const fn per_mille(metric: Metric) -> Option<usize> {
+    match metric {
+        Metric::P50 => Some(500),
+        Metric::P90 => Some(900),
+        Metric::P99 => Some(990),
+        Metric::P999 => Some(999),
+        _ => None,
     }
 }
 
@@ -82,7 +57,7 @@ impl Counts {
 /// The measurements for one budget on one system.
 pub(crate) struct ServiceLevel {
     budget: String,
-    metric: ServiceMetric,
+    metric: Metric,
     class: Class,
     /// `None` stands for all clients.
     group: Option<String>,
@@ -109,15 +84,15 @@ impl ServiceLevel {
             ok: sample.ok.into(),
         };
         match self.metric {
-            ServiceMetric::Success => self.slice_at(history, sample.intended).all.add(counts),
-            ServiceMetric::UsersWithinSlo if !sample.probe => {
+            Metric::Success => self.slice_at(history, sample.intended).all.add(counts),
+            Metric::UsersWithinSlo if !sample.probe => {
                 self.slice_at(history, sample.intended)
                     .users
                     .entry(sample.session)
                     .or_default()
                     .add(counts);
             }
-            ServiceMetric::Percentile(_) => {
+            metric if per_mille(metric).is_some() => {
                 let sums = self.slice_at(history, sample.intended);
                 sums.all.add(counts);
                 if sample.ok {
@@ -142,25 +117,28 @@ impl ServiceLevel {
             sum.without_lag.merge(&slice.without_lag);
         }
         match self.metric {
-            ServiceMetric::Success => ratio(sum.all.ok, sum.all.all),
-            ServiceMetric::UsersWithinSlo => {
+            Metric::Success => ratio(sum.all.ok, sum.all.all),
+            Metric::UsersWithinSlo => {
                 let served = sum.users.values().filter(|it| (it.all - it.ok) * 1000 <= it.all);
                 ratio(served.count(), sum.users.len())
             }
-            ServiceMetric::Percentile(per_mille) if sum.all.all > 0 => {
-                let rank = (sum.all.all * per_mille).div_ceil(1000).max(1) - 1;
+            metric if per_mille(metric).is_some() && sum.all.all > 0 => {
+                let rank = (sum.all.all * per_mille(metric).unwrap_or_default())
+                    .div_ceil(1000)
+                    .max(1)
+                    - 1;
                 match sum.latencies.at_rank(rank).zip(sum.without_lag.at_rank(rank)) {
                     Some(((_, high), (low, _))) => Measurement::millis(millis(high), 0.0).including(millis(low)),
                     None => Measurement::Never,
                 }
             }
-            ServiceMetric::RefusedP99 => sum
+            Metric::RefusedP99 => sum
                 .latencies
                 .percentile(99)
                 .map_or(Measurement::Unresolved, |(low, high)| {
                     Measurement::interval(millis(high), millis(high.saturating_sub(low)), 0.0)
                 }),
-            ServiceMetric::Percentile(_) | ServiceMetric::Lost | ServiceMetric::Disconnects => Measurement::Unresolved,
+            _ => Measurement::Unresolved,
         }
     }
 }
@@ -182,7 +160,7 @@ impl ServiceLevels {
         let level = |budget: &Expr| {
             Some(ServiceLevel {
                 budget: budget.text.clone(),
-                metric: ServiceMetric::of(budget)?,
+                metric: (budget.metric.scope == Scope::Service).then_some(budget.metric.id)?,
                 class: Class::named(&budget.class)?,
                 group: Some(budget.group()).filter(|it| it != ALL_CLIENTS),
                 is_by_fault: budget.fault() != RUN,
@@ -216,7 +194,7 @@ impl ServiceLevels {
 
     /// Takes the next finished operations, for their attempts that were rejected while the load ran.
     pub(crate) fn add_refusals(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
-        for level in self.0.iter_mut().filter(|it| it.metric == ServiceMetric::RefusedP99) {
+        for level in self.0.iter_mut().filter(|it| it.metric == Metric::RefusedP99) {
             for attempt in operations.iter().flat_map(|it| system.attempts_of(it)) {
                 let is_refused =
                     attempt.error.as_deref() == Some(OVERLOADED_ERROR) && attempt.done < history.load_end();

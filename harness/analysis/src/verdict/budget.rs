@@ -12,7 +12,7 @@ use std::{
 use firedrill_core::{
     base::{
         Nanos,
-        expr::{EVERY_FAULT, Expr, Op, Scope, Unit},
+        expr::{EVERY_FAULT, Expr, Metric, Op, Scope, Unit},
         millis,
     },
     history::{Class, FaultWindow, Phase, SessionChange},
@@ -25,7 +25,6 @@ use crate::{
         Measurement, Metrics,
         admin::OperationMetrics,
         recovery::{ALL_CLIENTS, RUN, SystemRecovery},
-        service_levels::ServiceMetric,
     },
     window::{History, SystemView},
 };
@@ -109,14 +108,14 @@ fn evaluate_budget(measured: Measured<'_>, recovery: &BTreeMap<String, SystemRec
                 EVERY_FAULT => row.fault != RUN && !has_bursts(&row.fault),
                 fault => row.fault == fault,
             })
-            .filter_map(|row| Some((row, *row.metric(expr.metric.name)?)))
+            .filter_map(|row| Some((row, *row.measurement(expr.metric.id)?)))
             // A harmless fault needs no election or heal, as long as another row has a measurement.
             .filter(|(row, measurement)| {
                 *measurement != Measurement::None || row.time_to_impact_ms != Measurement::None
             })
             .map(|(row, measurement)| {
                 // The downtime of an outage that outlasted the run is only a lower bound.
-                let is_open = expr.metric.name == "downtime" && row.time_to_recover_ms == Measurement::Never;
+                let is_open = expr.metric.id == Metric::Downtime && row.time_to_recover_ms == Measurement::Never;
                 let is_unresolved = measurement
                     .low()
                     .is_some_and(|low| is_open && is_at_most(expr) == expr.holds(low));
@@ -186,7 +185,7 @@ fn evaluate(history: &History, expr: &Expr, measurement: Measurement) -> (Budget
     };
     let several = history.faults.iter().filter(|fault| fault.parent.is_none()).count() > 1;
     if several
-        && expr.metric.name == "time_to_recover"
+        && expr.metric.id == Metric::TimeToRecover
         && expr.fault() == RUN
         && measurement.value().is_some()
         && result.0 == BudgetVerdict::Fail
@@ -224,8 +223,8 @@ fn outlasts_run(history: &History, expr: &Expr) -> bool {
         (true, _) => heals.max().or(effect),
     };
     // A return to the baseline is confirmed only after `settle.stable_for`, so one in the last window goes unseen.
-    let unconfirmed = match expr.metric.name {
-        "time_to_recover" | "time_to_recover_after_heal" | "time_to_full_recovery" => history.stable_for(),
+    let unconfirmed = match expr.metric.id {
+        Metric::TimeToRecover | Metric::TimeToRecoverAfterHeal | Metric::TimeToFullRecovery => history.stable_for(),
         _ => Duration::ZERO,
     };
     let observed_until = history.load_end().minus(unconfirmed);
@@ -237,34 +236,34 @@ fn outlasts_run(history: &History, expr: &Expr) -> bool {
 /// Returns whether the budget's metric is a time since the heal.
 fn counts_from_heal(expr: &Expr) -> bool {
     matches!(
-        expr.metric.name,
-        "time_to_first_success_after_heal"
-            | "time_to_recover_after_heal"
-            | "drained"
-            | "time_to_full_recovery"
-            | "sessions_back"
-            | "replica_catch_up"
-            | "all_clear"
+        expr.metric.id,
+        Metric::TimeToFirstSuccessAfterHeal
+            | Metric::TimeToRecoverAfterHeal
+            | Metric::Drained
+            | Metric::TimeToFullRecovery
+            | Metric::SessionsBack
+            | Metric::ReplicaCatchUp
+            | Metric::AllClear
     )
 }
 
 /// Explains why the budget's metric has no measurement.
 fn why_missing(history: &History, expr: &Expr) -> &'static str {
     let healed = |fault: &FaultWindow| fault.healed.is_some_and(|at| at < history.load_end());
-    match expr.metric.name {
-        "detect" | "failover" => {
+    match expr.metric.id {
+        Metric::Detect | Metric::Failover => {
             "no election was observed; aim the fault at a leader, or budget `time_to_first_success`"
         }
-        "time_to_impact" => "the fault had no impact on these clients",
+        Metric::TimeToImpact => "the fault had no impact on these clients",
         _ if counts_from_heal(expr) && !history.faults.iter().any(healed) => {
             "no fault was healed under load; set `heal_after`"
         }
-        "drained" | "time_to_full_recovery" => "no deliveries were observed",
-        "disconnects" => "the load has no sessions; use a `send` load",
-        "sessions_back" => "no session was open before the fault",
-        "replica_catch_up" => "no node reported its replicas",
-        "all_clear" => "no status page reported an incident",
-        "catch_up" => "no replica had to catch up",
+        Metric::Drained | Metric::TimeToFullRecovery => "no deliveries were observed",
+        Metric::Disconnects => "the load has no sessions; use a `send` load",
+        Metric::SessionsBack => "no session was open before the fault",
+        Metric::ReplicaCatchUp => "no node reported its replicas",
+        Metric::AllClear => "no status page reported an incident",
+        Metric::CatchUp => "no replica had to catch up",
         _ if expr.metric.scope == Scope::Operation => "no such operation ran",
         _ if expr.metric.scope == Scope::Service && expr.fault() == RUN => "no matching operation was scheduled",
         _ => "no matching traffic met the fault; check the class and the selector",
@@ -320,22 +319,22 @@ const fn is_at_most(expr: &Expr) -> bool {
 fn operation_metric(it: &OperationMetrics, expr: &Expr) -> Measurement {
     let measured =
         |value: Option<f64>, bound| value.map_or(Measurement::Unresolved, |value| Measurement::millis(value, bound));
-    match expr.metric.name {
+    match expr.metric.id {
         // A gap that was still open at the end is only a lower bound.
-        "cut_over_gap" if it.cut_over_gap_open && it.cut_over_gap_ms.is_some_and(|gap| expr.holds(gap)) => {
+        Metric::CutOverGap if it.cut_over_gap_open && it.cut_over_gap_ms.is_some_and(|gap| expr.holds(gap)) => {
             Measurement::Unresolved
         }
-        "cut_over_gap" => measured(it.cut_over_gap_ms, it.cut_over_gap_bound_ms),
-        "cut_over_p99" if it.cut_over_p99_ms == Measurement::None => Measurement::Unresolved,
-        "cut_over_p99" => it.cut_over_p99_ms,
-        "copy_extra_p99" => measured(it.copy_extra_p99_ms, 0.0),
-        "catch_up" if it.catch_up_ms.is_none() => Measurement::None,
-        "catch_up" => measured(it.catch_up_ms, it.catch_up_bound_ms),
-        "reduced_redundancy" => measured(it.reduced_redundancy_ms, it.reduced_redundancy_bound_ms),
-        "lasted" if it.ended_ms.is_none() => Measurement::Never,
-        "lasted" => measured(Some(it.lasted_ms), it.lasted_bound_ms),
+        Metric::CutOverGap => measured(it.cut_over_gap_ms, it.cut_over_gap_bound_ms),
+        Metric::CutOverP99 if it.cut_over_p99_ms == Measurement::None => Measurement::Unresolved,
+        Metric::CutOverP99 => it.cut_over_p99_ms,
+        Metric::CopyExtraP99 => measured(it.copy_extra_p99_ms, 0.0),
+        Metric::CatchUp if it.catch_up_ms.is_none() => Measurement::None,
+        Metric::CatchUp => measured(it.catch_up_ms, it.catch_up_bound_ms),
+        Metric::ReducedRedundancy => measured(it.reduced_redundancy_ms, it.reduced_redundancy_bound_ms),
+        Metric::Lasted if it.ended_ms.is_none() => Measurement::Never,
+        Metric::Lasted => measured(Some(it.lasted_ms), it.lasted_bound_ms),
         #[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
-        "failed" => Measurement::count(it.failed as f64),
+        Metric::Failed => Measurement::count(it.failed as f64),
         _ => Measurement::Unresolved,
     }
 }
@@ -362,9 +361,9 @@ fn service_metrics(measured: Measured<'_>, system: &SystemView, expr: &Expr) -> 
     else {
         return Vec::new();
     };
-    let measure = |window: Range<Nanos>| match ServiceMetric::of(expr) {
-        Some(ServiceMetric::Lost) => lost(history, system, class),
-        Some(ServiceMetric::Disconnects) => disconnects(history, system, &expr.group(), &window),
+    let measure = |window: Range<Nanos>| match expr.metric.id {
+        Metric::Lost => lost(history, system, class),
+        Metric::Disconnects => disconnects(history, system, &expr.group(), &window),
         _ => level.measure(window),
     };
     selected_windows(history, expr).into_iter().map(measure).collect()

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 use firedrill_core::{
     base::{
         Nanos, Reorder,
-        expr::{EVERY_FAULT, Expr, Scope, Unit},
+        expr::{EVERY_FAULT, Expr, Metric, Scope, Unit},
         millis,
     },
     history::{Class, HostSample, Phase},
@@ -36,7 +36,7 @@ const OWN_DISK_RATE_MAX: f64 = 8_000_000.0;
 /// A thread that waits for this share of the time cannot keep up, so queues may grow for as long as that lasts.
 const STARVED_MIN: f64 = 0.75;
 /// Metrics that are at least as long as any time without a success during a fault.
-const OUTAGE_METRICS: [&str; 3] = ["downtime", "worst_gap", "time_to_recover"];
+const OUTAGE_METRICS: [Metric; 3] = [Metric::Downtime, Metric::WorstGap, Metric::TimeToRecover];
 
 /// The intervals of a run in which the host was overloaded.
 #[derive(Clone, Debug)]
@@ -175,7 +175,7 @@ impl Overload {
 
     /// Returns the longest time without a success during a selected fault, less what the host took of that very time.
     fn outage_floor_ms(&self, Measured { history, metrics, .. }: Measured<'_>, expr: &Expr) -> f64 {
-        let Some(class) = Class::named(&expr.class).filter(|_| OUTAGE_METRICS.contains(&expr.metric.name)) else {
+        let Some(class) = Class::named(&expr.class).filter(|_| OUTAGE_METRICS.contains(&expr.metric.id)) else {
             return 0.0;
         };
         let mut floor = 0.0_f64;
@@ -204,7 +204,7 @@ impl Overload {
     fn explains(&self, expr: &Expr, budget: &BudgetResult) -> bool {
         match (expr.metric.unit, budget.actual.low()) {
             // As with `lost-acked`, a slow host does not excuse a proven loss.
-            _ if expr.metric.name == "lost" => false,
+            _ if expr.metric.id == Metric::Lost => false,
             (Unit::Millis, Some(low)) => expr.holds((low - self.delay_ms(low)).max(0.0)),
             (Unit::Ratio, Some(_)) => is_within(expr, budget, self.starved_share()),
             _ => self.is_severe(),

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::{
-    base::{Nanos, millis},
+    base::{Nanos, expr::Metric, millis},
     history::{Class, CustomEvent, HarnessKind, register_payload},
 };
 use serde::{Deserialize, Serialize};
@@ -20,13 +20,13 @@ use crate::{
 };
 
 /// The times that cover a fault's whole effect, and that the test APIs return.
-const METRICS: [&str; 6] = [
-    "time_to_recover",
-    "downtime",
-    "time_to_first_success",
-    "worst_gap",
-    "failover",
-    "time_to_impact",
+const METRICS: [Metric; 6] = [
+    Metric::TimeToRecover,
+    Metric::Downtime,
+    Metric::TimeToFirstSuccess,
+    Metric::WorstGap,
+    Metric::Failover,
+    Metric::TimeToImpact,
 ];
 
 /// What a wait for recovery returned for one operation class.
@@ -46,8 +46,8 @@ impl RecoveryReported {
     /// Describes `row`, as returned at `at`.
     #[must_use]
     pub fn new(at: Nanos, row: &Row, recovered: bool) -> Self {
-        let interval = |name: &str| {
-            let time = row.metric(name)?;
+        let interval = |metric: Metric| {
+            let (name, time) = (metric.name(), row.measurement(metric)?);
             Some((name.to_owned(), time.low().zip(time.high())?))
         };
         Self {
@@ -67,11 +67,12 @@ impl RecoveryReported {
         if !self.recovered || self.is_explained_by_the_test(history, recovery) {
             return None;
         }
-        METRICS.into_iter().find_map(|name| {
-            let (&(low, high), last) = (self.intervals_ms.get(name)?, *row.metric(name)?);
+        METRICS.into_iter().find_map(|metric| {
+            let name = metric.name();
+            let (&(low, high), last) = (self.intervals_ms.get(name)?, *row.measurement(metric)?);
             let differs = match last.low().zip(last.high()) {
                 // The longest gap of a healthy system grows with the time for which it is watched.
-                Some((least, _)) if name == "worst_gap" && least <= millis(BLIP_MAX) => false,
+                Some((least, _)) if metric == Metric::WorstGap && least <= millis(BLIP_MAX) => false,
                 Some((least, most)) => least > high || most < low,
                 None => last == Measurement::Never,
             };

@@ -19,6 +19,8 @@ pub(super) type Mac = [u8; 6];
 
 /// A host's position on the network, from 0. The nodes come first, and then the groups of clients.
 pub(super) type HostIndex = u8;
+/// A sender and a receiver.
+pub(super) type Pair = (HostIndex, HostIndex);
 
 pub(super) const fn ip(host: HostIndex) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, 11 + host)

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use etherparse::TcpSlice;
 use firedrill_core::base::Nanos;
 
-use super::{frame::Frame, shaper::Pair};
+use super::{addresses::Pair, frame::Frame};
 
 /// The sender of an older SYN has probably given up.
 const SYN_AGE_MAX: Duration = Duration::from_secs(4);

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    addresses::{HostIndex, PROBE_PORT, client_ports, diverted_mac, ephemeral_ports, ip, mac, table},
+    addresses::{HostIndex, PROBE_PORT, Pair, client_ports, diverted_mac, ephemeral_ports, ip, mac, table},
     client_namespace::ClientNamespace,
     clients::{ClientHost, ClientLink},
     egress,
@@ -29,7 +29,7 @@ use super::{
         Netlink,
         Selector::{DestinationPorts, SourcePorts},
     },
-    shaper::{Pair, Shaper},
+    shaper::Shaper,
     switch::Switch,
     wiring::set_next_hop,
 };

@@ -7,7 +7,7 @@ use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 
 use super::{
-    addresses::HostIndex,
+    addresses::{HostIndex, Pair},
     connections::{Admitted, Dropped},
     frame::{DNS_PORT, Destination, Frame, Origin},
 };
@@ -17,9 +17,6 @@ use crate::{Count, Effect, LinkRule, Traffic};
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// Longest backlog under a bandwidth limit. Further frames are dropped, as by a router with a full buffer.
 const BACKLOG_MAX: Duration = Duration::from_millis(500);
-
-/// A sender and a receiver.
-pub(super) type Pair = (HostIndex, HostIndex);
 
 /// The state of the path from one host to another.
 struct Path {

@@ -12,9 +12,9 @@ use nix::poll::{PollFd, PollFlags, ppoll};
 use socket2::Socket;
 
 use super::{
-    addresses::HostIndex,
+    addresses::{HostIndex, Pair},
     frame::{self, Frame},
-    shaper::{Pair, Shaper},
+    shaper::Shaper,
     wiring::take_overflows,
 };
 use crate::{Bypass, Count, Effect, LinkRule, Traffic};

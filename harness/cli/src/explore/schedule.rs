@@ -7,7 +7,7 @@ use firedrill::{
     scenario::{self, LoadedScenario, Preset},
 };
 use firedrill_backend::Capability;
-use firedrill_core::base::{Exit, HumanDuration};
+use firedrill_core::base::{Exit, HumanDuration, expr::Metric};
 use rand::{Rng, RngExt as _};
 use serde_json::{Value, json};
 
@@ -114,7 +114,7 @@ impl Schedule {
             .expect
             .slo
             .iter()
-            .filter(|it| it.metric.name == "lost" && !it.select.contains_key("fault"));
+            .filter(|it| it.metric.id == Metric::Lost && !it.select.contains_key("fault"));
         document["expect"]["slo"] = json!(Vec::from_iter(losses));
         for key in ["recovery", "operations", "violates"] {
             document["expect"][key] = json!([]);

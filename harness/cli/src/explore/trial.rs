@@ -17,11 +17,11 @@ use serde::{Deserialize, Serialize};
 use super::schedule::Schedule;
 use crate::{
     batch::{self, Job},
-    check::spinner,
     error::{Ended, OrExit as _, fail},
     output::note,
     run,
     runtime::Signals,
+    spinner::spinner,
 };
 
 const JOURNAL: &str = "trials.jsonl";

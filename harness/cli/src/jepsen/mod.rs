@@ -15,10 +15,11 @@ use firedrill_core::base::{Exit, HumanDuration};
 use firedrill_linearizability::{Limits, Value, Window};
 use serde_json::json;
 
+use crate::spinner::spinner;
+
 pub(crate) use self::export::export;
 use self::import::Model;
 use crate::{
-    check::spinner,
     error::{Ended, OrExit as _, fail},
     output::{Format, github, out, out_json},
 };

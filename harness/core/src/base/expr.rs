@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{class::Class, duration::HumanDuration, suggest::did_you_mean};
 
 pub use super::metrics::{
-    EVERY_FAULT, GROUP_SELECTORS, METRICS, MetricDef, OPERATION, SELECTORS, Scope, Unit, metric_named,
+    EVERY_FAULT, GROUP_SELECTORS, METRICS, Metric, MetricDef, OPERATION, SELECTORS, Scope, Unit, metric_named,
 };
 
 /// Maximum length of an expression, in bytes.
@@ -77,7 +77,7 @@ impl Expr {
     /// Returns whether the expression puts an upper limit on what `system` loses, as `send.lost < 100` does.
     #[must_use]
     pub fn limits_loss_of(&self, system: &str) -> bool {
-        self.metric.name == "lost"
+        self.metric.id == Metric::Lost
             && matches!(self.op, Op::Less | Op::LessOrEqual)
             && self.system().is_none_or(|wanted| wanted == system)
     }
@@ -272,7 +272,7 @@ fn selectors(cursor: &mut Cursor<'_>) -> Result<BTreeMap<String, String>, ExprEr
 
 /// Rejects a selection of clients that `metric` cannot honour.
 fn check_group(select: &BTreeMap<String, String>, metric: &MetricDef) -> Result<(), String> {
-    if metric.name == "lost" && select.contains_key("fault") {
+    if metric.id == Metric::Lost && select.contains_key("fault") {
         return Err("loss is counted once for the whole run; remove the `fault` selector".to_owned());
     }
     let mut keys = GROUP_SELECTORS.iter().filter(|key| select.contains_key(**key));
@@ -346,7 +346,7 @@ fn value(cursor: &mut Cursor<'_>, metric: &MetricDef) -> Result<f64, ExprError> 
                 None => number(written),
             };
             // Goodput is relative to the baseline, so it can exceed 100%.
-            let max = if metric.name == "goodput" { 10.0 } else { 1.0 };
+            let max = if metric.id == Metric::Goodput { 10.0 } else { 1.0 };
             ratio.filter(|ratio| *ratio <= max).ok_or_else(|| invalid(remedy))
         }
         Unit::Millis => {

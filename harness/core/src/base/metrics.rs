@@ -37,6 +37,8 @@ pub enum Scope {
 /// The definition of a metric that an expression can name.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MetricDef {
+    /// Which metric it is.
+    pub id: Metric,
     /// The name used in expressions.
     pub name: &'static str,
     /// The unit of its value.
@@ -47,12 +49,11 @@ pub struct MetricDef {
     pub description: &'static str,
 }
 
-const fn metric(name: &'static str, unit: Unit, scope: Scope, description: &'static str) -> MetricDef {
-    MetricDef {
-        name,
-        unit,
-        scope,
-        description,
+impl Metric {
+    /// Returns the name used in expressions.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        METRICS[self as usize].name
     }
 }
 
@@ -62,226 +63,105 @@ impl MetricDef {
     pub fn is_per_group(&self) -> bool {
         self.scope != Scope::Operation
             && !matches!(
-                self.name,
-                "detect" | "failover" | "replica_catch_up" | "all_clear" | "lost"
+                self.id,
+                Metric::Detect | Metric::Failover | Metric::ReplicaCatchUp | Metric::AllClear | Metric::Lost
             )
     }
 }
 
-/// All metrics.
-pub const METRICS: &[MetricDef] = &[
-    metric(
-        "success",
-        Unit::Ratio,
-        Scope::Service,
+/// Defines [`Metric`] and [`METRICS`] from one table.
+macro_rules! metrics {
+    ($($id:ident $name:literal $unit:ident $scope:ident $description:literal,)*) => {
+        /// Identifies a metric in code. Its name is for scenarios and reports.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Metric {
+            $(#[doc = $description] $id,)*
+        }
+
+        /// All metrics.
+        pub const METRICS: &[MetricDef] = &[$(MetricDef {
+            id: Metric::$id,
+            name: $name,
+            unit: Unit::$unit,
+            scope: Scope::$scope,
+            description: $description,
+        },)*];
+    };
+}
+
+metrics! {
+    Success "success" Ratio Service
         "fraction of completed operations that succeeded",
-    ),
-    metric(
-        "lost",
-        Unit::Count,
-        Scope::Service,
+    Lost "lost" Count Service
         "for `deliver`, the number of deliveries that never arrived; for `put` and `send`, of acknowledged writes that are gone",
-    ),
-    metric(
-        "disconnects",
-        Unit::Count,
-        Scope::Service,
+    Disconnects "disconnects" Count Service
         "for `send` and `deliver`, the number of times that a session lost its connection, other than by a client fault",
-    ),
-    metric(
-        "p50",
-        Unit::Millis,
-        Scope::Service,
+    P50 "p50" Millis Service
         "median latency, measured from the scheduled send time",
-    ),
-    metric(
-        "p90",
-        Unit::Millis,
-        Scope::Service,
+    P90 "p90" Millis Service
         "90th percentile latency, measured from the scheduled send time",
-    ),
-    metric(
-        "p99",
-        Unit::Millis,
-        Scope::Service,
+    P99 "p99" Millis Service
         "99th percentile latency, measured from the scheduled send time",
-    ),
-    metric(
-        "p999",
-        Unit::Millis,
-        Scope::Service,
+    P999 "p999" Millis Service
         "99.9th percentile latency, measured from the scheduled send time",
-    ),
-    metric(
-        "users_within_slo",
-        Unit::Ratio,
-        Scope::Service,
+    UsersWithinSlo "users_within_slo" Ratio Service
         "fraction of users for whom at least 99.9% of operations succeeded",
-    ),
-    metric(
-        "refused_p99",
-        Unit::Millis,
-        Scope::Service,
+    RefusedP99 "refused_p99" Millis Service
         "99th percentile time from sending a request to its rejection by an overloaded service",
-    ),
-    metric(
-        "time_to_impact",
-        Unit::Millis,
-        Scope::Recovery,
+    TimeToImpact "time_to_impact" Millis Recovery
         "time from the fault taking effect to the first client-visible error or latency above the baseline limit",
-    ),
-    metric(
-        "detect",
-        Unit::Millis,
-        Scope::Recovery,
+    Detect "detect" Millis Recovery
         "time from the fault taking effect to the system's first reaction, such as a new term",
-    ),
-    metric(
-        "failover",
-        Unit::Millis,
-        Scope::Recovery,
+    Failover "failover" Millis Recovery
         "time from the fault taking effect until a new leader or owner serves, as reported by the system",
-    ),
-    metric(
-        "time_to_first_success",
-        Unit::Millis,
-        Scope::Recovery,
+    TimeToFirstSuccess "time_to_first_success" Millis Recovery
         "time from the fault taking effect to the first success that depended on the affected shard",
-    ),
-    metric(
-        "time_to_recover",
-        Unit::Millis,
-        Scope::Recovery,
+    TimeToRecover "time_to_recover" Millis Recovery
         "time from the fault taking effect until operations return to the baseline after the last relapse",
-    ),
-    metric(
-        "time_to_first_success_after_heal",
-        Unit::Millis,
-        Scope::Recovery,
+    TimeToFirstSuccessAfterHeal "time_to_first_success_after_heal" Millis Recovery
         "time from the heal to the first success that depended on the affected shard",
-    ),
-    metric(
-        "time_to_recover_after_heal",
-        Unit::Millis,
-        Scope::Recovery,
+    TimeToRecoverAfterHeal "time_to_recover_after_heal" Millis Recovery
         "time from the heal until operations return to the baseline after the last relapse",
-    ),
-    metric(
-        "drained",
-        Unit::Millis,
-        Scope::Recovery,
+    Drained "drained" Millis Recovery
         "time from the heal until every acknowledged message is delivered to every recipient device",
-    ),
-    metric(
-        "sessions_back",
-        Unit::Millis,
-        Scope::Recovery,
+    SessionsBack "sessions_back" Millis Recovery
         "time from the heal until 99% of the previously open sessions have reconnected",
-    ),
-    metric(
-        "replica_catch_up",
-        Unit::Millis,
-        Scope::Recovery,
+    ReplicaCatchUp "replica_catch_up" Millis Recovery
         "time from the heal until every replica has caught up",
-    ),
-    metric(
-        "time_to_full_recovery",
-        Unit::Millis,
-        Scope::Recovery,
+    TimeToFullRecovery "time_to_full_recovery" Millis Recovery
         "time from the heal to full recovery: back at the baseline, 99% of sessions connected and the backlog \
          drained",
-    ),
-    metric(
-        "all_clear",
-        Unit::Millis,
-        Scope::Recovery,
+    AllClear "all_clear" Millis Recovery
         "time from the heal until the status page reports all clear and keeps doing so",
-    ),
-    metric(
-        "worst_gap",
-        Unit::Millis,
-        Scope::Recovery,
+    WorstGap "worst_gap" Millis Recovery
         "longest time in which a shard, key, session, recipient or node got no success",
-    ),
-    metric(
-        "downtime",
-        Unit::Millis,
-        Scope::Recovery,
+    Downtime "downtime" Millis Recovery
         "total time outside the baseline",
-    ),
-    metric(
-        "relapses",
-        Unit::Count,
-        Scope::Recovery,
+    Relapses "relapses" Count Recovery
         "number of times the service left the baseline again after recovering",
-    ),
-    metric(
-        "second_dip",
-        Unit::Ratio,
-        Scope::Recovery,
+    SecondDip "second_dip" Ratio Recovery
         "largest fraction of failed or slow operations in any `stable_for` window after the first recovery",
-    ),
-    metric(
-        "goodput",
-        Unit::Ratio,
-        Scope::Recovery,
+    Goodput "goodput" Ratio Recovery
         "successes per second between the fault taking effect and its heal, relative to the steady phase",
-    ),
-    metric(
-        "amplification",
-        Unit::Count,
-        Scope::Recovery,
+    Amplification "amplification" Count Recovery
         "mean attempts per operation scheduled between the fault taking effect and its heal",
-    ),
-    metric(
-        "lost_user_seconds",
-        Unit::Count,
-        Scope::Recovery,
+    LostUserSeconds "lost_user_seconds" Count Recovery
         "area between the goodput before and during the fault, in user-seconds",
-    ),
-    metric(
-        "cut_over_gap",
-        Unit::Millis,
-        Scope::Operation,
+    CutOverGap "cut_over_gap" Millis Operation
         "longest interval between two successes on the same shard while its owner changed",
-    ),
-    metric(
-        "cut_over_p99",
-        Unit::Millis,
-        Scope::Operation,
+    CutOverP99 "cut_over_p99" Millis Operation
         "99th percentile latency while the owner changes",
-    ),
-    metric(
-        "copy_extra_p99",
-        Unit::Millis,
-        Scope::Operation,
+    CopyExtraP99 "copy_extra_p99" Millis Operation
         "99th percentile latency while data is copied, minus that of the steady phase",
-    ),
-    metric(
-        "catch_up",
-        Unit::Millis,
-        Scope::Operation,
+    CatchUp "catch_up" Millis Operation
         "total time that new replicas took to catch up",
-    ),
-    metric(
-        "reduced_redundancy",
-        Unit::Millis,
-        Scope::Operation,
+    ReducedRedundancy "reduced_redundancy" Millis Operation
         "time during which some shard had fewer up-to-date replicas than before",
-    ),
-    metric(
-        "lasted",
-        Unit::Millis,
-        Scope::Operation,
+    Lasted "lasted" Millis Operation
         "time from when the operation was first observed to its end",
-    ),
-    metric(
-        "failed",
-        Unit::Count,
-        Scope::Operation,
+    Failed "failed" Count Operation
         "number of client operations scheduled during the admin operation that did not succeed in any attempt",
-    ),
-];
+}
 
 /// Looks up a metric by name.
 #[must_use]

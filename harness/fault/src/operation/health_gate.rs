@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use firedrill_core::base::{Expr, HumanDuration, Nanos, RunClock};
+use firedrill_core::base::{Expr, HumanDuration, Nanos, RunClock, expr::Metric};
 use firedrill_workload::{WorkloadStats, steady};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -59,7 +59,7 @@ impl HealthGate {
             return SpecError::invalid("the gate has no conditions; add some to `require`, or use `gate: none`");
         }
         for expr in &health.require {
-            if !matches!(expr.metric.name, "success" | "p50" | "p99") || !expr.select.is_empty() {
+            if !matches!(expr.metric.id, Metric::Success | Metric::P50 | Metric::P99) || !expr.select.is_empty() {
                 return SpecError::invalid(format!(
                     "`{expr}` is not available during the run; use success, p50 or p99 of a class across all \
                      clients"

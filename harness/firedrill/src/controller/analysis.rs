@@ -20,7 +20,7 @@ use firedrill_core::{
     history::{Event, HarnessEvent, HarnessKind, Header, Recorder, Subscription, Violation, read_each},
 };
 
-use super::{error::Halt, run::Run};
+use super::error::Halt;
 
 /// How often new events are read. Waking for each event would slow the load generator.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -182,13 +182,17 @@ pub(super) struct RecoveryQuery {
 
 impl RecoveryQuery {
     /// `fault` is a fault's ID, or [`recovery::RUN`] for the whole run.
-    pub(super) fn new(run: &Run, fault: String) -> Self {
-        let deployments = run.deployments.iter();
+    pub(super) const fn new(
+        analysis: LiveAnalysis,
+        clock: RunClock,
+        fault: String,
+        in_transit: Option<Duration>,
+    ) -> Self {
         Self {
-            analysis: run.analysis.clone(),
-            clock: run.clock,
+            analysis,
+            clock,
             fault,
-            in_transit: deployments.filter_map(|it| it.workload.stats().delivery_limit()).max(),
+            in_transit,
             next: Nanos(0),
         }
     }

@@ -223,7 +223,7 @@ impl RecoveryWatch {
     pub(super) fn new(run: &Run, fault: String) -> Self {
         let deployments = run.deployments.iter();
         Self {
-            query: RecoveryQuery::new(run, fault),
+            query: run.recovery_query(fault),
             clock: run.clock,
             recorder: run.recorder.clone(),
             stats: deployments

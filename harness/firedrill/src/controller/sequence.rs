@@ -185,6 +185,15 @@ impl Run {
         )
     }
 
+    /// Starts asking the analysis about the recovery from a fault, or from all of them with [`RUN`].
+    pub(super) fn recovery_query(&self, fault: String) -> RecoveryQuery {
+        let limits = self
+            .deployments
+            .iter()
+            .filter_map(|it| it.workload.stats().delivery_limit());
+        RecoveryQuery::new(self.analysis.clone(), self.clock, fault, limits.max())
+    }
+
     /// Keeps the workload running after the last heal until the analysis finds it recovered, or the settle timeout
     /// expires. The analysis is asked only once the workload is steady, since it cannot see operations in flight. Lagging
     /// replicas and disconnected sessions count as not steady, even if the connected clients succeed.
@@ -192,7 +201,7 @@ impl Run {
         let settle = self.plan.settle;
         let hold = settle.stable_for.get();
         let deadline = self.clock.now().plus(settle.timeout.get());
-        let mut query = RecoveryQuery::new(self, RUN.to_owned());
+        let mut query = self.recovery_query(RUN.to_owned());
         let mut since: Option<Nanos> = None;
         loop {
             self.tick().await?;

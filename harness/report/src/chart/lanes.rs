@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::{LEFT, RIGHT, TimeAxis, text_width};
+use super::scale::{LEFT, RIGHT, TimeAxis, text_width};
 use crate::timeline::{Bar, Lane};
 
 /// Height of a row: a label above a bar.

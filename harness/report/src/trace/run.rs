@@ -239,7 +239,7 @@ fn recovery_attributes(span: &mut Span, row: &Row) {
     let mut unfinished = Vec::new();
     for metric in METRICS.iter().filter(|metric| metric.scope == Scope::Recovery) {
         let name = format!("firedrill.recovery.{}", metric.name);
-        match row.metric(metric.name) {
+        match row.measurement(metric.id) {
             Some(Measurement::Value { value, below, above }) if metric.unit == Unit::Millis => {
                 span.set(format!("{name}_ms"), *value);
                 span.set(format!("{name}_bound_ms"), below.max(*above));

@@ -12,13 +12,13 @@ use std::{
     task::{Context, Waker},
 };
 
-use firedrill_workload::{Route, client::CallFailure, trace_context};
+use firedrill_workload::{RequestSpec, Route, client::CallFailure, trace_context};
 use httparse::Status;
 use hyper::{Method, Request};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::{
-    ClientOptions, Tls,
+    Tls,
     connect_error::not_connected,
     pool::{Connection, Lease, Pool},
 };
@@ -43,8 +43,8 @@ pub(super) struct Encoded {
 }
 
 impl Encoded {
-    pub(super) fn new(address: SocketAddr, tls: Option<&Tls>, options: &ClientOptions) -> Result<Self, CallFailure> {
-        let ClientOptions { method, path, body, .. } = options;
+    pub(super) fn new(address: SocketAddr, tls: Option<&Tls>, options: &RequestSpec) -> Result<Self, CallFailure> {
+        let RequestSpec { method, path, body, .. } = options;
         let request = Request::builder()
             .method(if method.is_empty() { "GET" } else { method.as_str() })
             .uri(if path.is_empty() { "/" } else { path.as_str() });
@@ -348,11 +348,11 @@ impl Http1 {
 
     /// Sends one request without TLS, and returns the body if it succeeds.
     pub(super) async fn fetch(&self, address: SocketAddr, method: &str, path: &str, json: &str) -> Option<Vec<u8>> {
-        let options = ClientOptions {
+        let options = RequestSpec {
             method: method.to_owned(),
             path: path.to_owned(),
             body: json.to_owned(),
-            ..ClientOptions::default()
+            ..RequestSpec::default()
         };
         let request = Encoded::new(address, None, &options).ok()?;
         let mut open = self.send(address, None, &request, &Route::default()).await.ok()?;

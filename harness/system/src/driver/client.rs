@@ -27,7 +27,7 @@ use firedrill_workload::{
 use tokio::sync::watch;
 use tonic::Code;
 
-use super::{Driver, TEXT_MAX, call_failed, groups, sessions::Sessions, shorten};
+use super::{ClientSettings, Driver, TEXT_MAX, call_failed, groups, sessions::Sessions, shorten};
 
 const SET_UP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -37,19 +37,6 @@ const ITEMS_MAX: usize = 2_000_000;
 
 /// Returns the sender's account in a stored body, if the load has accounts.
 type Author = fn(&[u8]) -> Option<u64>;
-
-/// How a workload uses a driver.
-#[derive(Clone, Copy, Debug)]
-pub struct ClientSettings {
-    /// The timeout of one attempt.
-    pub timeout: Duration,
-    /// How long `SetUp` is repeated.
-    pub set_up_timeout: Duration,
-    /// How long the consumer may take to subscribe.
-    pub subscribe_timeout: Duration,
-    /// If it allows duplicates, a write is retried after an unknown outcome, as a real publisher would.
-    pub guarantee: Guarantee,
-}
 
 struct Client {
     driver: Arc<Driver>,

@@ -18,6 +18,7 @@ pub mod live_checks;
 mod operations;
 pub mod process;
 mod sessions;
+mod settings;
 
 use std::{
     io,
@@ -51,7 +52,7 @@ use tonic::{
 
 pub use self::{
     access::{Access, Credentials, redact},
-    client::ClientSettings,
+    settings::ClientSettings,
 };
 use self::{operations::Operations, process::DriverProcess};
 use crate::SystemError;

@@ -2,6 +2,18 @@
 
 mod definitions;
 mod series;
+
+/// What the workloads know about their clients at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientState {
+    /// Deliveries of acknowledged messages that have not arrived.
+    pub backlog: u64,
+    /// Sessions with an open stream.
+    pub sessions_connected: u64,
+    /// All sessions.
+    pub sessions_total: u64,
+}
+
 #[cfg(test)]
 mod tests;
 
@@ -30,10 +42,7 @@ pub(crate) use definitions::Kind;
 pub use definitions::{METRICS, Metric};
 pub(crate) use series::RunSeries;
 
-use crate::{
-    ClientState,
-    operations::{Finished, outcome},
-};
+use crate::operations::{Finished, outcome};
 
 const OUTCOMES: [Outcome; 4] = [Outcome::Ok, Outcome::Failed, Outcome::Unknown, Outcome::Shed];
 
@@ -152,9 +161,9 @@ impl RunMetrics {
         let times = expr::METRICS.iter().filter(|metric| metric.unit == expr::Unit::Millis);
         for (row, metric) in rows.into_iter().flat_map(|row| times.clone().map(move |it| (row, it))) {
             let values = [row.system.as_str(), row.class, &row.fault, metric.name];
-            match row.metric(metric.name) {
+            match row.measurement(metric.id) {
                 // The outage outlasted the run, so the downtime so far is only a lower bound.
-                _ if metric.name == "downtime" && row.time_to_recover_ms == Measurement::Never => {
+                _ if metric.id == expr::Metric::Downtime && row.time_to_recover_ms == Measurement::Never => {
                     registry.set(&UNFINISHED, &values, 1.0);
                 }
                 Some(Measurement::Value { value, below, above }) => {

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::{Nanos, expr::Op},
+    base::{
+        Nanos,
+        expr::{Metric, Op},
+    },
     history::{Class, p99_max},
 };
 
@@ -134,9 +137,11 @@ fn configured(history: &History, system: &str, class: Class, group: &str) -> (Op
         if !applies {
             continue;
         }
-        match (expr.metric.name, expr.op) {
-            ("success", Op::Greater | Op::GreaterOrEqual) => success = Some(expr.value.max(success.unwrap_or(0.0))),
-            ("p99", Op::Less | Op::LessOrEqual) => {
+        match (expr.metric.id, expr.op) {
+            (Metric::Success, Op::Greater | Op::GreaterOrEqual) => {
+                success = Some(expr.value.max(success.unwrap_or(0.0)))
+            }
+            (Metric::P99, Op::Less | Op::LessOrEqual) => {
                 p99 = Some(Duration::from_secs_f64(expr.value / 1e3).min(p99.unwrap_or(Duration::MAX)));
             }
             _ => {}

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::history::Class;
+use firedrill_core::{
+    base::expr::{Metric, metric_named},
+    history::Class,
+};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::metrics::{
@@ -139,26 +142,32 @@ impl Row {
     /// Returns the metric that a budget names, such as `time_to_recover` or `drained`, or `None` if it is not a recovery metric.
     #[must_use]
     pub fn metric(&self, name: &str) -> Option<&Measurement> {
-        Some(match name {
-            "time_to_impact" => &self.time_to_impact_ms,
-            "detect" => &self.detect_ms,
-            "failover" => &self.failover_ms,
-            "time_to_first_success" => &self.time_to_first_success_ms,
-            "time_to_recover" => &self.time_to_recover_ms,
-            "time_to_first_success_after_heal" => &self.time_to_first_success_after_heal_ms,
-            "time_to_recover_after_heal" => &self.time_to_recover_after_heal_ms,
-            "drained" => &self.drained_after_heal_ms,
-            "sessions_back" => &self.sessions_back_after_heal_ms,
-            "replica_catch_up" => &self.replica_catch_up_ms,
-            "time_to_full_recovery" => &self.time_to_full_recovery_ms,
-            "all_clear" => &self.all_clear_after_heal_ms,
-            "worst_gap" => &self.worst_gap_ms,
-            "downtime" => &self.downtime_ms,
-            "relapses" => &self.relapses,
-            "second_dip" => &self.second_dip,
-            "lost_user_seconds" => &self.lost_user_seconds,
-            "goodput" => &self.goodput,
-            "amplification" => &self.amplification,
+        self.measurement(metric_named(name)?.id)
+    }
+
+    /// Returns a metric, or `None` if it is not a recovery metric.
+    #[must_use]
+    pub const fn measurement(&self, metric: Metric) -> Option<&Measurement> {
+        Some(match metric {
+            Metric::TimeToImpact => &self.time_to_impact_ms,
+            Metric::Detect => &self.detect_ms,
+            Metric::Failover => &self.failover_ms,
+            Metric::TimeToFirstSuccess => &self.time_to_first_success_ms,
+            Metric::TimeToRecover => &self.time_to_recover_ms,
+            Metric::TimeToFirstSuccessAfterHeal => &self.time_to_first_success_after_heal_ms,
+            Metric::TimeToRecoverAfterHeal => &self.time_to_recover_after_heal_ms,
+            Metric::Drained => &self.drained_after_heal_ms,
+            Metric::SessionsBack => &self.sessions_back_after_heal_ms,
+            Metric::ReplicaCatchUp => &self.replica_catch_up_ms,
+            Metric::TimeToFullRecovery => &self.time_to_full_recovery_ms,
+            Metric::AllClear => &self.all_clear_after_heal_ms,
+            Metric::WorstGap => &self.worst_gap_ms,
+            Metric::Downtime => &self.downtime_ms,
+            Metric::Relapses => &self.relapses,
+            Metric::SecondDip => &self.second_dip,
+            Metric::LostUserSeconds => &self.lost_user_seconds,
+            Metric::Goodput => &self.goodput,
+            Metric::Amplification => &self.amplification,
             _ => return None,
         })
     }

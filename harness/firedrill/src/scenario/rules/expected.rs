@@ -3,7 +3,7 @@
 use firedrill_analysis::checks as check;
 use firedrill_core::base::{
     Exit, Expr, HumanDuration,
-    expr::{Op, Scope},
+    expr::{Metric, Op, Scope},
 };
 
 use super::selectors::{check_selection, starts_operation};
@@ -17,7 +17,10 @@ pub(super) fn steady(scenario: &Scenario, findings: &mut Findings<'_>) {
         expression(scenario, expr, Scope::Service, &path, findings);
         // The conditions become the baseline, which has a lowest success ratio and a highest p99 for all clients.
         let is_at_most = matches!(expr.op, Op::Less | Op::LessOrEqual);
-        let is_limit = matches!((expr.metric.name, is_at_most), ("success", false) | ("p99", true));
+        let is_limit = matches!(
+            (expr.metric.id, is_at_most),
+            (Metric::Success, false) | (Metric::P99, true)
+        );
         findings.check(is_limit, &path, || {
             format!(
                 "`{}` cannot define a baseline; use `success >=` or `p99 <` here, or move it to `expect.slo`",
@@ -129,7 +132,7 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
         findings.add(path, problem);
     }
     findings.check(
-        expr.metric.name != "lost" || matches!(&*expr.class, "deliver" | "put" | "send"),
+        expr.metric.id != Metric::Lost || matches!(&*expr.class, "deliver" | "put" | "send"),
         path,
         || {
             format!(
@@ -139,13 +142,13 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
         },
     );
     let has_sessions = matches!(&*expr.class, "deliver" | "send");
-    findings.check(has_sessions || expr.metric.name != "disconnects", path, || {
+    findings.check(has_sessions || expr.metric.id != Metric::Disconnects, path, || {
         format!(
             "`{}.disconnects` is never measured; only a `send` load has sessions, so use `send.disconnects`",
             expr.class
         )
     });
-    let is_delivery_metric = matches!(expr.metric.name, "drained" | "time_to_full_recovery");
+    let is_delivery_metric = matches!(expr.metric.id, Metric::Drained | Metric::TimeToFullRecovery);
     findings.check(!is_delivery_metric || expr.class == "deliver", path, || {
         let name = expr.metric.name;
         format!(

@@ -11,7 +11,7 @@ use firedrill_core::base::lock;
 use redis::Value;
 use tokio::task::JoinSet;
 
-use super::{pool::Pool, text};
+use super::pool::Pool;
 use crate::clients::ClientNode;
 
 /// Timeout for asking one node which node is the primary.
@@ -102,6 +102,14 @@ fn view(primary: &Value) -> Option<View> {
         is_settled: !value("flags")?.contains("failover_in_progress"),
         primary: SocketAddr::new(value("ip")?.parse().ok()?, value("port")?.parse().ok()?),
     })
+}
+
+pub(super) fn text(reply: &Value) -> Option<&str> {
+    match reply {
+        Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
+        Value::SimpleString(text) => Some(text),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

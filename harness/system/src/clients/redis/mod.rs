@@ -29,6 +29,8 @@ use firedrill_workload::{
 };
 use redis::Value;
 
+use self::discovery::text;
+
 pub(super) use self::status::RedisProbe;
 use self::{discovery::Discovery, pool::Pool};
 use super::{ClientNode, ClientOptions, fence_key, register_value};
@@ -149,14 +151,6 @@ impl Redis {
             *last_ended = self.clock.now();
         }
         lock(&self.primary).map(|(place, _)| place)
-    }
-}
-
-fn text(reply: &Value) -> Option<&str> {
-    match reply {
-        Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
-        Value::SimpleString(text) => Some(text),
-        _ => None,
     }
 }
 
