@@ -79,6 +79,12 @@ enum Bug {
     Swaps,
     /// It drops every second write.
     DropsSecond,
+    /// It acknowledges and drops the first write, and refuses the others.
+    DropsThenRefuses,
+    /// It refuses the write, but keeps it.
+    RefusesButKeeps,
+    /// Every node delivers all writes, but stores only four in five.
+    AllStoreSome,
     /// It keeps the register to itself.
     SharesNothing,
     RefusesCompareAndSet,
@@ -164,6 +170,7 @@ impl Cluster {
         };
         match bug {
             Bug::Refuses | Bug::RefusesAfterTakingAll => return Err(CallFailure::refused("refused")),
+            Bug::DropsThenRefuses if lock(&self.previous).is_some() => return Err(CallFailure::refused("refused")),
             Bug::HasNoSocket => return Err(CallFailure::refused(ErrorCode::NoSocket.to_string())),
             Bug::NeverAnswers => std::future::pending().await,
             _ => pick.succeeded(),
@@ -180,7 +187,11 @@ impl Cluster {
 
     fn write(&self, log: &str, put: &Put, bug: Bug) {
         if self.settings.is_broker {
-            return self.sink.wait()(log.to_owned(), &put.body, None);
+            self.sink.wait()(log.to_owned(), &put.body, None);
+        }
+        let may_lose = self.settings.bug == Bug::AllStoreSome && self.is_load_over.load(Ordering::Relaxed);
+        if may_lose && lock(&self.rng).random_ratio(1, 5) {
+            return;
         }
         let mut logs = lock(&self.logs);
         let items = logs.entry(log.to_owned()).or_default();
@@ -241,7 +252,7 @@ impl OpClient for Client {
     }
 
     fn reads(&self) -> bool {
-        !self.0.settings.is_broker
+        !self.0.settings.is_broker || self.0.settings.bug == Bug::AllStoreSome
     }
 
     fn reads_through_nodes(&self) -> bool {
@@ -280,13 +291,13 @@ impl OpClient for Client {
             }
             _ => {}
         }
-        answer(cluster.accept(route, Some(key)).await.map(|bug| {
-            let is_paired = matches!(bug, Bug::Swaps | Bug::DropsSecond);
+        answer(cluster.accept(route, Some(key)).await.and_then(|bug| {
+            let is_paired = matches!(bug, Bug::Swaps | Bug::DropsSecond | Bug::DropsThenRefuses);
             let first = is_paired
                 .then(|| lock(&cluster.previous).replace(put.clone()))
                 .flatten();
             let is_written = match bug {
-                Bug::Drops | Bug::HoldsBack => false,
+                Bug::Drops | Bug::HoldsBack | Bug::DropsThenRefuses => false,
                 Bug::Swaps => first.is_some(),
                 Bug::DropsSecond => first.is_none(),
                 _ => true,
@@ -299,9 +310,10 @@ impl OpClient for Client {
                 Bug::Doubles => cluster.write(&put.log, put, bug),
                 Bug::DoublesLater | Bug::HoldsBack => lock(&cluster.queued).push(put.clone()),
                 Bug::Misfiles => cluster.write(&format!("l:0-{}", usize::from(key == 0)), put, bug),
+                Bug::RefusesButKeeps => return Err(CallFailure::refused("refused")),
                 _ => {}
             }
-            None
+            Ok(None)
         }))
     }
 
@@ -479,6 +491,9 @@ const KINDS: &[(&str, Bug, Variant, Expected)] = {
         ("put", Bug::Drops, Plain, Violation("acknowledged but not")),
         ("put", Bug::Drops, AllowsLoss, Violation("acknowledged but not")),
         ("put", Bug::Drops, Standby, Violation("acknowledged but not")),
+        ("put", Bug::DropsThenRefuses, Standby, Violation("acknowledged but not")),
+        ("put", Bug::RefusesButKeeps, Standby, Violation("refused but")),
+        ("put", Bug::AllStoreSome, AllowsLoss, Pass),
         ("put", Bug::Doubles, Plain, Violation(" twice")),
         ("put", Bug::DoublesLater, Plain, Violation("delivered twice")),
         ("put", Bug::DoublesInCopy, Plain, Violation("stored twice")),
@@ -521,7 +536,7 @@ async fn each_node_must_take_each_kind_of_traffic_after_the_load() {
             key: rng.random_range(0..keys),
             bug,
             is_broker: match bug {
-                Bug::DoublesLater | Bug::HoldsBack | Bug::HasShortQueue => true,
+                Bug::DoublesLater | Bug::HoldsBack | Bug::HasShortQueue | Bug::AllStoreSome => true,
                 Bug::IsSlow
                 | Bug::Prepends
                 | Bug::KeepsNoCopy
@@ -532,7 +547,7 @@ async fn each_node_must_take_each_kind_of_traffic_after_the_load() {
             },
             allows_loss: variant == Variant::AllowsLoss,
             is_ordered: match bug {
-                Bug::Prepends | Bug::Swaps | Bug::DropsSecond => true,
+                Bug::Prepends | Bug::Swaps | Bug::DropsSecond | Bug::DropsThenRefuses => true,
                 // The expected text counts the canaries.
                 Bug::KeepsNoCopy => false,
                 _ => seed / KINDS.len() >= 2,

@@ -53,6 +53,8 @@ struct Path {
     attempts: u32,
     /// The acknowledged canaries of a put.
     canaries: Vec<u64>,
+    /// The canaries that definitely failed, and so must not appear anywhere.
+    failed: Vec<u64>,
     state: State,
 }
 
@@ -90,9 +92,10 @@ impl Closing {
         closing
     }
 
-    fn working_puts(&self) -> impl Iterator<Item = &Path> {
-        let puts = self.paths.iter().filter(|path| path.class == Class::Put);
-        puts.filter(|path| matches!(path.state, State::Works))
+    /// Returns the paths whose canaries must arrive. A node that acknowledges the first canary and refuses the second one owes
+    /// the first, unless the system may lose it.
+    fn owing<'a>(&'a self, shared: &'a Shared) -> impl Iterator<Item = &'a Path> {
+        self.paths.iter().filter(|path| path.owes_canaries(shared))
     }
 
     /// Waits until each path's canary is delivered, or the broker has nothing left. Returns false if neither happens.
@@ -101,7 +104,7 @@ impl Closing {
         let (mut waiting, mut progressed) = (usize::MAX, clock.now());
         loop {
             let is_missing = |path: &&Path| !path.is_seen(shared, |it| it.consumed);
-            let missing = self.working_puts().filter(is_missing).count();
+            let missing = self.owing(shared).filter(is_missing).count();
             if missing < waiting {
                 (waiting, progressed) = (missing, clock.now());
             }
@@ -123,7 +126,7 @@ impl Closing {
     /// Repeats the final `read` of a log until the log has the canary of each path, because a read may lag. It gives up
     /// after a read that began at the `deadline` or later. Returns the acknowledged canaries that the log has.
     pub(super) async fn wait_until_stored(&self, shared: &Shared, read: &ReadBack, deadline: Nanos) -> BTreeSet<u64> {
-        let paths = Vec::from_iter(self.working_puts().filter(|path| path.key == read.log));
+        let paths = Vec::from_iter(self.owing(shared).filter(|path| path.key == read.log));
         let (clock, mut last_read_began) = (shared.engine.clock, read.began);
         loop {
             if last_read_began >= deadline || paths.iter().all(|path| path.is_seen(shared, |it| it.stored)) {
@@ -143,7 +146,7 @@ impl Closing {
 
     /// Returns the state of `path` once its canaries' deliveries and reads are taken into account.
     fn final_state(&self, shared: &Shared, path: &Path) -> State {
-        if path.class != Class::Put || !matches!(path.state, State::Works) {
+        if path.class != Class::Put {
             return path.state.clone();
         }
         let (is_consumed, is_read) = (shared.deliveries.is_some(), shared.client.reads());
@@ -153,7 +156,7 @@ impl Closing {
         match (delivered, stored) {
             (Some(state @ State::Mishandled(_)), _) | (_, Some(state @ State::Mishandled(_))) => state,
             (Some(State::Undecided), _) | (_, Some(State::Undecided)) => State::Undecided,
-            _ => State::Works,
+            _ => path.state.clone(),
         }
     }
 
@@ -263,6 +266,7 @@ fn paths(shared: &Shared) -> Vec<Path> {
             due: Nanos(0),
             attempts: 0,
             canaries: Vec::new(),
+            failed: Vec::new(),
             state: State::Undecided,
         }))
     };
@@ -335,10 +339,13 @@ impl Path {
     async fn put(&mut self, shared: &Shared, route: &Route) -> Result<State, CallFailure> {
         let clock = shared.engine.clock;
         let consumed = |path: &Self| path.count_seen(shared, |it| it.consumed);
-        while self.canaries.len() < copies(shared) && consumed(self) < arrivals(shared) {
+        // Only the final read shows which canaries were stored, so a client that reads sends them all.
+        let needs_more = |path: &Self| shared.client.reads() || consumed(path) < arrivals(shared);
+        while self.canaries.len() < copies(shared) && needs_more(self) {
             let canary = shared.new_canary(&self.key, self.node.as_ref().map(|it| it.index));
             lock(&shared.canaries).order(&self.canaries, canary.item);
-            route.within(self.timeout, shared.client.put(&canary, route)).await?;
+            let sent = route.within(self.timeout, shared.client.put(&canary, route)).await;
+            sent.inspect_err(|failure| self.failed.extend(failure.definitely_failed.then_some(canary.item)))?;
             self.canaries.push(canary.item);
             // A broker that may lose messages would drop a burst of canaries that overflows its queue.
             let ends_burst = self.canaries.len().is_multiple_of(arrivals(shared));
@@ -408,18 +415,24 @@ impl Path {
     /// Returns whether all of the path's canaries have been seen, or one of them if the system may lose writes.
     fn is_seen(&self, shared: &Shared, sightings: fn(&Canary) -> Sightings) -> bool {
         let may_lose = shared.client.guarantee().allows_loss;
-        self.count_seen(shared, sightings) >= if may_lose { 1 } else { arrivals(shared) }
+        self.count_seen(shared, sightings) >= if may_lose { 1 } else { self.canaries.len() }
+    }
+
+    fn owes_canaries(&self, shared: &Shared) -> bool {
+        !self.canaries.is_empty() && (matches!(self.state, State::Works) || !shared.client.guarantee().allows_loss)
     }
 
     /// Returns whether the canaries were `delivered` or `stored` as the guarantee requires. Unless the wait for them
     /// `is_over`, missing canaries may still come.
     fn judge(&self, shared: &Shared, verb: &str, sightings: fn(&Canary) -> Sightings, is_over: bool) -> State {
-        let is_seen = self.is_seen(shared, sightings);
+        let is_missing = self.owes_canaries(shared) && !self.is_seen(shared, sightings);
         let (canaries, guarantee) = (lock(&shared.canaries), shared.client.guarantee());
         let mut all = self.canaries.iter().map(|id| sightings(&canaries.sent[id]));
         if let Some(defect) = all.find_map(|it| it.defect(guarantee)) {
             State::Mishandled(format!("{verb} {defect}"))
-        } else if is_seen {
+        } else if self.failed.iter().any(|id| sightings(&canaries.sent[id]).count > 0) {
+            State::Mishandled(format!("refused but {verb}"))
+        } else if !is_missing {
             State::Works
         } else if is_over {
             State::Mishandled(format!("acknowledged but not {verb}"))

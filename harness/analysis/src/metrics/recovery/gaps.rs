@@ -264,7 +264,9 @@ impl<'a> Traffic<'a> {
                 return true;
             };
             let (most, (value, high)) = (run.gap_max(gap, run.wait), thinned.unwrap_or_default());
-            thinned = Some((run.gap.min(most).max(value), most.max(high)));
+            // The upper limit has the same margin as that of a known gap.
+            let margin = run.latency.min(spacing) + 2 * run.lag;
+            thinned = Some((run.gap.min(most).max(value), (most + margin).max(high)));
             false
         };
         let longest = ends
@@ -273,11 +275,7 @@ impl<'a> Traffic<'a> {
             .filter(|(begin, end)| is_known((begin.at, end.at)))
             .max_by_key(|(begin, end)| end.at.since(begin.at));
         let thinned = thinned.map(|(value, high): (Duration, Duration)| {
-            Measurement::interval(
-                millis(value),
-                millis(value),
-                millis(high.saturating_sub(value) + spacing),
-            )
+            Measurement::interval(millis(value), millis(value), millis(high.saturating_sub(value)))
         });
         let hidden_max = thinned.and_then(|it| it.high());
         let known = longest.map(|(begin, end)| self.measure(begin, end));

@@ -140,7 +140,7 @@ mod tests {
                 intended: time(2),
                 sent: time(5),
                 done: time(9 + number % 11),
-                ok: number % 7 > 0,
+                ok: !number.is_multiple_of(7),
                 session: u64::MAX - u64::from(number % 5),
                 shard: number % 3,
                 probe: number.is_multiple_of(5),

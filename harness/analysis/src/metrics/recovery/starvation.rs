@@ -42,8 +42,11 @@ const SHARD_KIND: usize = KINDS - 1;
 /// Stands for a series that an operation does not have.
 const NO_SERIES: u32 = u32::MAX;
 
+/// A series, and the position of its key in [`Sample::keys`].
+type KeyAndKind<'a> = (Key<&'a Name>, usize);
+
 /// Numbers the series. Returns the key and kind of each, and the series of each sample as [`Sample::keys`] orders them.
-fn number_series<'a>(samples: &[Sample<'a>]) -> (Vec<(Key<&'a Name>, usize)>, Vec<[u32; KINDS]>) {
+fn number_series<'a>(samples: &[Sample<'a>]) -> (Vec<KeyAndKind<'a>>, Vec<[u32; KINDS]>) {
     let (mut series, mut numbers, mut known) = (Vec::new(), LookupMap::default(), LookupMap::default());
     let mut number = |key: Option<Key<&'a Name>>, kind| {
         let Some(key) = key else { return NO_SERIES };

@@ -52,6 +52,10 @@ pub(crate) struct Run {
     pub(crate) wait: Duration,
     /// The longest time between two successes, if they came in the order scheduled.
     pub(crate) gap: Duration,
+    /// The harness's longest lag.
+    pub(crate) lag: Duration,
+    /// The longest latency.
+    pub(crate) latency: Duration,
 }
 
 impl Run {
@@ -238,6 +242,7 @@ impl Shard {
         if !is_kept || self.open.is_some() {
             let run = self.open.get_or_insert_with(|| Run { from, ..Run::default() });
             run.to = sample.intended;
+            (run.lag, run.latency) = (run.lag.max(sample.lag), run.latency.max(sample.latency()));
             run.spacing = run.spacing.max(sample.intended.since(from) + sample.lag);
             run.wait = run.wait.max(sample.done.since(from));
             run.gap = run.gap.max(sample.done.since(self.served.max(from)));
