@@ -34,7 +34,7 @@ fn generated(seed: u64) -> (Header, Vec<Event>) {
         let from = 5000 + 9000 * number + rng.random_range(0..3000);
         OutageSpec::ms(
             from,
-            from + rng.random_range(100..5000),
+            from + rng.random_range(100..9000),
             effects[rng.random_range(0..effects.len())],
         )
     });
@@ -43,7 +43,7 @@ fn generated(seed: u64) -> (Header, Vec<Event>) {
         outages: outages.collect(),
         gap: Duration::from_millis(rng.random_range(4..20)),
         poisson: rng.random(),
-        retries: rng.random_range(0..4),
+        retries: rng.random_range(0..6),
         load_end: at(40_000),
         ..Script::default()
     };
@@ -53,6 +53,15 @@ fn generated(seed: u64) -> (Header, Vec<Event>) {
         "send[zone:east].users_within_slo > 50%",
     ]);
     let mut events = script.events();
+    // The messages of one second take longer than the watermark stays behind.
+    for event in &mut events {
+        if let Event::Delivered(it) = event
+            && (at(15_000)..at(16_000)).contains(&it.at)
+        {
+            it.at = it.at.plus(Duration::from_secs(2 * (seed % 6)));
+        }
+    }
+    events.sort_by_key(Event::at);
     if seed % 2 == 1 {
         events.retain_mut(|event| match event {
             Event::Op(it) => {
