@@ -61,6 +61,7 @@ pub(super) struct Work<'a> {
 }
 
 /// One operation, or several successes. Names are given by their ids.
+#[derive(Clone, Copy)]
 struct Entry {
     operation: u64,
     sender: u64,
@@ -72,7 +73,25 @@ struct Entry {
     is_lost: bool,
 }
 
+impl Entry {
+    fn of(operation: &LogicalOp<'_>) -> Self {
+        Self {
+            operation: operation.id,
+            sender: operation.session,
+            intended: operation.intended,
+            done: operation.done,
+            shard: operation.shard.id(),
+            node: operation.node.map(Name::id),
+            count: 1,
+            is_lost: operation.outcome != Outcome::Ok,
+        }
+    }
+}
+
 /// The operations of the users of one system.
+///
+/// It stays empty for a system with sessions. A fault can target any one session at any time, so their operations cannot be
+/// merged, and the window keeps them in less memory.
 #[derive(Default)]
 pub(super) struct WorkLog {
     /// In the order of `intended`.
@@ -94,6 +113,9 @@ pub(super) struct WorkLog {
 impl WorkLog {
     /// Takes the next finished operations.
     pub(super) fn add(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
+        if !system.sessions.is_empty() {
+            return;
+        }
         if std::mem::replace(&mut self.revision, history.revision) != history.revision {
             let requests = history.faults.iter().map(requested_at);
             let near_faults = requests.flat_map(|at| {
@@ -113,16 +135,7 @@ impl WorkLog {
             self.ends.sort_unstable();
         }
         for operation in operations.iter().filter(|it| is_by_user(it)) {
-            let entry = Entry {
-                operation: operation.id,
-                sender: operation.session,
-                intended: operation.intended,
-                done: operation.done,
-                shard: operation.shard.id(),
-                node: operation.node.map(Name::id),
-                count: 1,
-                is_lost: operation.outcome != Outcome::Ok,
-            };
+            let entry = Entry::of(operation);
             match self.open_entry_like(system, &entry, self.interval_around(history, entry.intended)) {
                 Some(open) => self.entries[open].count += 1,
                 None => self.entries.push(entry),
@@ -154,8 +167,7 @@ impl WorkLog {
         if std::mem::replace(&mut self.open_since, interval.start) != interval.start || next.is_lost {
             self.open.clear();
         }
-        // A fault can target any one session, at any time.
-        if next.is_lost || !system.sessions.is_empty() || next.done >= interval.end {
+        if next.is_lost || next.done >= interval.end {
             return None;
         }
         let groups = system.session_groups.get(&next.sender).map_or(0, |own| {
@@ -184,20 +196,25 @@ impl<'a> Run<'a> {
     pub(super) fn work(self, load: Range<Nanos>, with_deliveries: bool) -> impl Iterator<Item = Work<'a>> {
         let Self { history, system, log } = self;
         let before = |at: Nanos| log.entries.partition_point(|it| it.intended < at);
-        let operations = log.entries[before(load.start)..before(load.end.max(load.start))]
-            .iter()
-            .map(|it| Work {
-                traffic: Traffic::new(system, false, it.sender, system.name(it.shard)),
-                operation: it.operation,
-                sender: it.sender,
-                node: it.node.map(|node| system.name(node).as_str()),
-                recipient: None,
-                intended: it.intended,
-                decided: it.done,
-                ended: it.done,
-                is_lost: it.is_lost,
-                count: it.count.into(),
-            });
+        let has_sessions = !system.sessions.is_empty();
+        let logged = (!has_sessions).then(|| &log.entries[before(load.start)..before(load.end.max(load.start))]);
+        let kept = has_sessions
+            .then(|| system.operations_in(load.clone()))
+            .into_iter()
+            .flatten();
+        let kept = kept.filter(is_by_user).map(|it| Entry::of(&it));
+        let operations = logged.into_iter().flatten().copied().chain(kept).map(|it| Work {
+            traffic: Traffic::new(system, false, it.sender, system.name(it.shard)),
+            operation: it.operation,
+            sender: it.sender,
+            node: it.node.map(|node| system.name(node).as_str()),
+            recipient: None,
+            intended: it.intended,
+            decided: it.done,
+            ended: it.done,
+            is_lost: it.is_lost,
+            count: it.count.into(),
+        });
         let deliveries = with_deliveries.then(|| deliveries(history, system, load));
         operations.chain(deliveries.into_iter().flatten())
     }
