@@ -61,6 +61,9 @@ pub struct Policy {
     pub depends_on_speed: bool,
     /// Whether an outage that no fault explains can cause a violation, which is then inconclusive.
     pub attributes_outages: bool,
+    /// Whether a registered checker's monitor can do without the read entries of writes that are known to be stored once,
+    /// unchanged and in order. If any cannot, a long `put` load takes memory for each write.
+    pub accepts_digests: bool,
     /// What a system that is tested through a driver must provide for the check to apply.
     pub requires: Option<Requirement>,
 }

@@ -6,7 +6,10 @@ use firedrill_core::{
 };
 
 use crate::{
-    checks::{CheckAccumulator, Checker, Finding, Monitor, checker, guarantee, registry::parts_of},
+    checks::{
+        CheckAccumulator, Checker, Finding, Monitor, checker, guarantee,
+        registry::{parts_of, registered_names},
+    },
     window::{History, HistoryBuilder, Input, SystemView},
 };
 
@@ -79,6 +82,13 @@ impl Checks {
     #[must_use]
     pub fn checkers(&self) -> &[&'static dyn Checker] {
         &self.checkers
+    }
+
+    /// Returns whether all monitors [accept digests](super::Policy::accepts_digests). The built-in ones do.
+    pub(crate) fn accept_digests(&self) -> bool {
+        let registered = registered_names();
+        let mut all = self.checkers.iter().copied().flat_map(with_parts);
+        all.all(|it| !registered.contains(&it.name()) || it.policy().accepts_digests || it.monitor().is_none())
     }
 
     fn index_of(&mut self, system: &SystemView) -> usize {

@@ -33,17 +33,30 @@ impl RecoveryFold {
             self.collectors
                 .fix_baselines(history, system, matches!(input, Input::Deliveries(_)));
         }
-        let samples = self.sampler.observe(history, system, input);
+        let samples = self.sampler.observe(system, input);
         self.collectors.add(history, system, samples);
         if let Some(levels) = levels {
             levels.add(history, system, samples);
         }
     }
 
+    /// Closes the segments that are long enough, and forgets the harness's lag where no metric can ask for it any more.
+    fn close_segments(&mut self, history: &History, system: &SystemView) {
+        let lag = &mut self.sampler.harness_lag;
+        let closed = self.collectors.close_segments(history, system, lag);
+        // A delivery needs the lag at its own time, however late it is passed on.
+        if let Some(closed) = closed.filter(|_| system.devices.is_empty() || self.collectors.has_deliveries()) {
+            system
+                .quiet_periods
+                .iter()
+                .for_each(|it| lag.forget(it.start..it.end.min(closed)));
+        }
+    }
+
     fn finish(self, history: &History, system: &SystemView) -> RecoverySamples {
         RecoverySamples {
             harness_lag: self.sampler.harness_lag,
-            collected: self.collectors.finish(history, system),
+            segments: self.collectors.finish(history, system),
         }
     }
 }
@@ -90,6 +103,9 @@ impl MetricsFold {
         }
         fold.recovery
             .observe(history, system, input, Some(&mut fold.service_levels));
+        if history.may_forget {
+            fold.recovery.close_segments(history, system);
+        }
     }
 
     /// Returns a copy that can take the operations ahead of the watermark, and leaves this fold as it is.

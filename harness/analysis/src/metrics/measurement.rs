@@ -169,6 +169,21 @@ impl Measurement {
         }
     }
 
+    /// Applies `combine` to the two values, to their lower limits and to their upper limits. `combine` must not decrease
+    /// when an argument grows. If a value is missing, the result is the [longer](Self::longer) of the two.
+    pub(crate) fn combined(self, other: Self, combine: impl Fn(f64, f64) -> f64) -> Self {
+        let rounded = |value: f64| (value * 1e6).round() / 1e6;
+        let both = |part: fn(&Self) -> Option<f64>| Some(rounded(combine(part(&self)?, part(&other)?)));
+        match [Self::value, Self::low, Self::high].map(both) {
+            [Some(value), Some(low), Some(high)] => Self::Value {
+                value,
+                below: rounded(value - low),
+                above: rounded(high - value),
+            },
+            _ => self.longer(other),
+        }
+    }
+
     /// Formats a time with its error, rounded outwards: `20 ± 13 ms`, `3.04 ± 0.05 s`, `never`. If `±` would mislead,
     /// the limits follow the value: `100 ms [40, 900]`. Zero shows only its upper limit: `≤ 14 ms`.
     #[must_use]

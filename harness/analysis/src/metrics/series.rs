@@ -253,6 +253,9 @@ impl Series {
             self.count_as_lost(Class::Deliver, delivery.item.intended, outcome_of(&delivery).1);
             lost_deliveries.push(Lost::of(delivery.item));
         }
+        if lost_writes.is_empty() && lost_deliveries.is_empty() {
+            return;
+        }
         let acknowledged = system.items().filter(|item| item.acked.is_some());
         let due = system.deliveries().filter(Delivery::is_due).map(|it| it.item);
         self.losses.extend(Losses::of("writes", lost_writes, acknowledged));

@@ -95,13 +95,15 @@ impl Analyzer {
         let wanted = &header.plan.expect.checks;
         let checkers = checks::all().iter().copied();
         let checkers = checkers.filter(|it| wanted.includes(it.name()) || it.policy().mandatory);
+        let (checks, mut builder) = (Checks::new(checkers.collect()), window(header.clone()));
+        builder.digests_writes = checks.accept_digests();
         Self {
             observers: Observers {
-                checks: Checks::new(checkers.collect()),
+                checks,
                 metrics: MetricsFold::default(),
                 answers: SuspectAnswers::default(),
             },
-            builder: window(header.clone()),
+            builder,
             header,
         }
     }
@@ -135,7 +137,8 @@ impl Analyzer {
     /// it was.
     ///
     /// `replay` must pass all events to its argument once more. It is called only if an event came too late for the fold, such
-    /// as an operation that a client reported long after its timeout.
+    /// as an operation that a client reported long after its timeout, or if a result needs what the fold has forgotten, such as a
+    /// write that the final read lacks.
     ///
     /// # Errors
     /// Fails if `replay` does.
@@ -144,11 +147,13 @@ impl Analyzer {
         torn: Option<&str>,
         replay: impl FnOnce(&mut dyn FnMut(&Event)) -> Result<(), E>,
     ) -> Result<RunAnalysis, E> {
-        if self.builder.is_outdated() {
-            self = Self::with_window(self.header.clone(), HistoryBuilder::holding);
-            replay(&mut |event| self.observe(event))?;
+        let mut again = Self::with_window(self.header.clone(), HistoryBuilder::holding);
+        let first = (!self.builder.is_outdated()).then(move || self.conclude(torn));
+        if let Some(analysis) = first.filter(|it| !it.history.has_missed_events()) {
+            return Ok(analysis);
         }
-        Ok(self.conclude(torn))
+        replay(&mut |event| again.observe(event))?;
+        Ok(again.conclude(torn))
     }
 
     pub(super) fn conclude(self, torn: Option<&str>) -> RunAnalysis {

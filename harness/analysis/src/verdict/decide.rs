@@ -187,7 +187,7 @@ fn judge_budgets(
     }
     excuse_lag(measured, load, &mut budgets);
     // A moment of overload is named as the cause only if it may have broken a budget.
-    let overload = overload.filter(|it| it.excuse(measured, &mut budgets) || it.is_sustained());
+    let overload = overload.filter(|it| it.excuse(measured, recovery, &mut budgets) || it.is_sustained());
     if let Some(overload) = &overload {
         overload.widen(measured, recovery);
         // A budget shows the same interval as the table.

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{
-        Nanos, Reorder,
+        Nanos,
         expr::{EVERY_FAULT, Expr, Metric, Scope, Unit},
         millis,
     },
@@ -16,19 +16,15 @@ use firedrill_core::{
 use crate::{
     metrics::{
         load::LoadSummary,
-        recovery::{ALL_CLIENTS, RUN, STRIDE, StoredSample, SystemRecovery},
+        recovery::{RUN, SystemRecovery},
     },
     verdict::budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
-    window::History,
+    window::{
+        History,
+        host::{cpu_delay_ms, length_ms, slow_disk_ms, steal},
+    },
 };
 
-/// The share of the processors that other programs must use. One busy processor of two usually leaves enough.
-const OTHERS_MIN: f64 = 0.65;
-/// That share if the rest is not enough, so that a thread of the run waits most of the time.
-const OTHERS_MIN_IF_WAITING: f64 = 0.25;
-const PRESSURE_MIN: f64 = 0.25;
-const STEAL_MIN: f64 = 0.2;
-const DISK_LATENCY_MS_MIN: f64 = 100.0;
 /// The number of consecutive disk requests that one operation is assumed to wait for.
 const DISK_REQUESTS: f64 = 4.0;
 /// A run that moves this many bytes per second may have slowed the disk itself.
@@ -65,23 +61,6 @@ impl Interval {
     }
 }
 
-fn length_ms(sample: &HostSample) -> f64 {
-    millis(sample.at.since(sample.from))
-}
-
-/// Returns the delay from other programs' use of the processors, if they wanted most and tasks had to wait.
-fn cpu_delay_ms(sample: &HostSample) -> Option<f64> {
-    let pressure = sample
-        .cpu_pressure
-        .or(sample.run_queue_ms.map(|it| it / length_ms(sample)))?;
-    // The scheduler shares the processors among sessions, so many busy threads may get no more than one does.
-    let is_crowded = sample.other_threads > Some(sample.processors);
-    let is_waiting = sample.run_queue_ms > Some(length_ms(sample) / 2.0);
-    let share = if is_waiting { OTHERS_MIN_IF_WAITING } else { OTHERS_MIN };
-    let is_busy = is_crowded || sample.other_processors? >= f64::from(sample.processors) * share;
-    (is_busy && pressure >= PRESSURE_MIN).then(|| sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)))
-}
-
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
 fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
     let (sum, count) = values.fold((0.0, 0_usize), |(sum, count), it| (sum + it, count + 1));
@@ -97,11 +76,7 @@ impl Overload {
         let samples = samples.filter(|it| it.at > from.max(it.from) && it.from < history.tear_down());
         let sampled_ms: f64 = samples.clone().map(length_ms).sum();
         let own_rate = samples.clone().map(|it| it.own_disk_bytes as f64).sum::<f64>() / (sampled_ms / 1e3);
-        let steal = |it: &HostSample| Some(it.steal).filter(|steal| *steal >= STEAL_MIN);
-        let disk = |it: &HostSample| {
-            let slow = it.disk_latency_ms.filter(|ms| *ms >= DISK_LATENCY_MS_MIN);
-            slow.filter(|_| own_rate < OWN_DISK_RATE_MAX)
-        };
+        let disk = |it: &HostSample| slow_disk_ms(it).filter(|_| own_rate < OWN_DISK_RATE_MAX);
         let interval = |it: &HostSample| {
             let delays = [
                 cpu_delay_ms(it),
@@ -174,30 +149,21 @@ impl Overload {
     }
 
     /// Returns the longest time without a success during a selected fault, less what the host took of that very time.
-    fn outage_floor_ms(&self, Measured { history, metrics, .. }: Measured<'_>, expr: &Expr) -> f64 {
+    fn outage_floor_ms(&self, recovery: &BTreeMap<String, SystemRecovery>, expr: &Expr) -> f64 {
         let Some(class) = Class::named(&expr.class).filter(|_| OUTAGE_METRICS.contains(&expr.metric.id)) else {
             return 0.0;
         };
-        let mut floor = 0.0_f64;
-        let systems = history.systems.values();
-        for system in systems.filter(|it| expr.system().is_none_or(|name| name == it.name)) {
-            let faults = history.faults_affecting(system);
-            let faults = faults.filter(|it| [RUN, EVERY_FAULT, &it.id].contains(&expr.fault()));
-            let windows = faults.filter_map(|it| Some(it.effective?..it.heal_requested?));
-            let mut collected = metrics.samples[&system.name].collected.iter();
-            let Some(all) = collected.find(|it| it.class == class && it.group == ALL_CLIENTS) else {
-                continue;
-            };
-            // A shorter gap may be one between the samples that were kept of a calm time.
-            let shortest = STRIDE + all.baseline.map_or(Duration::ZERO, |it| it.normal_latency());
-            let gaps = longest_gaps(all.thinned.samples.in_order(), windows.collect());
-            for gap in gaps.into_iter().filter(|gap| gap.end.since(gap.start) > shortest) {
-                let overlaps = |it: &&Interval| it.during.start < gap.end && gap.start < it.during.end;
-                let lost: f64 = self.intervals.iter().filter(overlaps).map(|it| it.lost_ms).sum();
-                floor = floor.max(millis(gap.end.since(gap.start)) - lost);
-            }
-        }
-        floor
+        let systems = recovery
+            .iter()
+            .filter(|(name, _)| expr.system().is_none_or(|wanted| wanted == *name));
+        let silences = systems.filter_map(|(_, it)| it.silences.get(&class)).flatten();
+        let selected = silences.filter(|(fault, _)| [RUN, EVERY_FAULT, fault].contains(&expr.fault()));
+        let floors = selected.map(|(_, gap)| {
+            let overlaps = |it: &&Interval| it.during.start < gap.end && gap.start < it.during.end;
+            let lost: f64 = self.intervals.iter().filter(overlaps).map(|it| it.lost_ms).sum();
+            millis(gap.end.since(gap.start)) - lost
+        });
+        floors.fold(0.0, f64::max)
     }
 
     /// Returns whether the host's delays can account for the whole excess of a budget.
@@ -212,10 +178,15 @@ impl Overload {
     }
 
     /// Makes the exceeded budgets inconclusive that the host may have broken. Returns whether there were any.
-    pub(super) fn excuse(&self, measured: Measured<'_>, budgets: &mut [BudgetResult]) -> bool {
+    pub(super) fn excuse(
+        &self,
+        measured: Measured<'_>,
+        recovery: &BTreeMap<String, SystemRecovery>,
+        budgets: &mut [BudgetResult],
+    ) -> bool {
         let (mut relaxed, mut any) = (None, false);
         for (index, expr, budget) in exceeded(budgets) {
-            let floor = self.outage_floor_ms(measured, &expr);
+            let floor = self.outage_floor_ms(recovery, &expr);
             if floor > 0.0 && !expr.holds(floor) {
                 continue;
             }
@@ -256,37 +227,6 @@ impl Overload {
                 .for_each(|(own, relaxed)| own.lower_limits_to(relaxed));
         }
     }
-}
-
-/// Returns the longest interval without a success in each window. `samples` must be sorted by `intended`.
-fn longest_gaps(samples: impl Iterator<Item = StoredSample>, mut windows: Vec<Range<Nanos>>) -> Vec<Range<Nanos>> {
-    windows.sort_by_key(|it| it.start);
-    let end = windows.iter().map(|it| it.end).max().unwrap_or_default();
-    let mut gaps = vec![Range::default(); windows.len()];
-    // Each window shrinks to the part after its latest success.
-    let (mut begun, mut open) = (0, Vec::new());
-    let mut succeed = |at: Nanos| {
-        while windows.get(begun).is_some_and(|it| it.start <= at) {
-            open.push(begun);
-            begun += 1;
-        }
-        open.retain(|&index| {
-            let (window, longest): (_, &mut Range<Nanos>) = (&mut windows[index], &mut gaps[index]);
-            let gap = std::mem::replace(&mut window.start, at)..at.min(window.end);
-            if gap.end.since(gap.start) >= longest.end.since(longest.start) {
-                *longest = gap;
-            }
-            at < window.end
-        });
-    };
-    let mut successes = Reorder::default();
-    for sample in samples.take_while(|it| it.intended < end).filter(|it| it.ok) {
-        successes.push(sample.done);
-        successes.release(|done| *done < sample.intended, &mut succeed);
-    }
-    successes.finish(&mut succeed);
-    succeed(Nanos(u64::MAX));
-    gaps
 }
 
 /// Makes the budgets inconclusive that are exceeded by less than the generator lagged, if it lagged beyond its limit.

@@ -5,7 +5,7 @@ use std::{ops::Range, time::Duration};
 
 use firedrill_core::base::Nanos;
 
-use super::{CommitStatus, Delivery, Item, SystemView};
+use super::{CommitStatus, Delivery, Item, SystemView, operations::ALWAYS};
 
 /// Exceptions that are scheduled closer together than this share a range.
 const NEARBY: Duration = Duration::from_secs(1);
@@ -17,6 +17,8 @@ pub struct Totals {
     pub acknowledged: u64,
     /// Writes that were acknowledged or observed.
     pub committed: u64,
+    /// Of those, the ones that the final reads have confirmed through a digest. Monitors have not seen their entries.
+    pub digested: u64,
     /// Writes that definitely failed.
     pub failed: u64,
     /// Expected deliveries of committed writes.
@@ -50,8 +52,15 @@ impl Delivery<'_> {
 
 impl SystemView {
     pub(super) fn run_audit(&mut self) {
-        let (mut totals, mut audit) = (Totals::default(), Audit::default());
-        for item in self.items() {
+        let digested = self.operations.digest.count();
+        let mut totals = Totals {
+            acknowledged: digested,
+            committed: digested,
+            digested,
+            ..Totals::default()
+        };
+        let mut audit = Audit::default();
+        for item in self.kept_items_in(ALWAYS) {
             totals.failed += u64::from(item.commit_status == CommitStatus::Failed);
             if item.commit_status != CommitStatus::Committed {
                 continue;
@@ -83,7 +92,7 @@ impl SystemView {
             .audit
             .unconfirmed
             .iter()
-            .flat_map(|range| self.items_in(range.clone()));
+            .flat_map(|range| self.kept_items_in(range.clone()));
         near.filter(|item| self.is_unconfirmed(item))
     }
 

@@ -4,7 +4,7 @@
 //! example, a client may report an operation a minute after it has ended. [`HistoryBuilder::is_outdated`] then says so, and the
 //! events must be folded again with [`HistoryBuilder::holding`], which passes on nothing before the last event.
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{collections::BTreeMap, mem, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, sort_nearly_sorted},
@@ -20,9 +20,10 @@ use firedrill_core::{
 use super::{
     Entry, History, Input, SessionUpdate, Sighting, Source, StoredRead, SystemView,
     counts::OperationCounts,
-    extension,
+    extension, host,
     node_requests::{NodeRequests, Request},
     queue::{BATCH, Patience, Queue, Waiting},
+    quiet::Activity,
     watermark::{Limits, Watermarks},
 };
 
@@ -71,6 +72,8 @@ pub struct HistoryBuilder {
     known_until: Nanos,
     /// Whether an event has contradicted what was passed on.
     is_outdated: bool,
+    /// Whether the observer can do without the read entries of the writes that a digest stands for.
+    pub(crate) digests_writes: bool,
 }
 
 /// What the observer has yet to see of one system.
@@ -87,6 +90,7 @@ struct Feed {
     has_forgotten: bool,
     /// Whether a node has reported a placement map.
     has_placement: bool,
+    activity: Activity,
 }
 
 impl Feed {
@@ -132,6 +136,7 @@ impl HistoryBuilder {
                 changes: Vec::new(),
                 revision: 1,
                 is_finished: false,
+                may_forget: true,
                 phases: Phases::default(),
                 faults: Vec::new(),
                 migrations: Vec::new(),
@@ -153,6 +158,7 @@ impl HistoryBuilder {
             next_pass: Nanos(0),
             known_until: Nanos(0),
             is_outdated: false,
+            digests_writes: false,
         };
         for planned in planned {
             let plan = builder.history.plan();
@@ -173,10 +179,9 @@ impl HistoryBuilder {
     /// Like [`HistoryBuilder::new`], but holds all operations until the last event, so that no event can come too late.
     #[must_use]
     pub fn holding(header: Header) -> Self {
-        Self {
-            next_pass: END,
-            ..Self::new(header)
-        }
+        let mut builder = Self::new(header);
+        (builder.next_pass, builder.history.may_forget) = (END, false);
+        builder
     }
 
     /// Builds a finished history from events in any order.
@@ -263,6 +268,7 @@ impl HistoryBuilder {
                     SessionChange::Paused | SessionChange::Resumed | SessionChange::Held | SessionChange::Released
                 ));
                 if !matches!(change, SessionChange::Current { .. }) {
+                    feed.activity.add(at);
                     system.sessions.push(SessionUpdate {
                         at,
                         session,
@@ -294,16 +300,25 @@ impl HistoryBuilder {
             }
             Event::Observed(event) => {
                 let (system, feed) = self.system(&event.system);
-                system.observed.push(compact(event, &system.observed));
+                let sample = compact(event, &system.observed);
                 feed.has_placement |= event.status.as_ref().is_some_and(|it| it.placement.is_some());
+                if !feed.has_placement {
+                    feed.activity.add_status(&sample);
+                }
+                system.observed.push(sample);
             }
             Event::Process(event) => {
-                self.system(&event.system).0.processes.push(event.clone());
+                let (system, feed) = self.system(&event.system);
+                system.processes.push(event.clone());
+                feed.activity.add(at);
                 self.history.revision += 1;
             }
             Event::HealthCheck(event) => {
                 let (system, feed) = self.system(&event.system);
                 system.health_checks.push(event.clone());
+                if event.error.is_some() {
+                    feed.activity.add(at);
+                }
                 feed.node_requests.add_health_check(Request {
                     sent: event.sent,
                     health_check: true,
@@ -313,7 +328,10 @@ impl HistoryBuilder {
                     class: None,
                 });
             }
-            Event::Host(event) => self.history.host.push(event.clone()),
+            Event::Host(event) => {
+                let phase_start = self.phases.last().map_or(Nanos(0), |it| it.at);
+                host::add_sample(&mut self.history.host, event, phase_start);
+            }
             Event::Harness(event) => {
                 for feed in &mut self.feeds {
                     feed.queue.push(at, Waiting::Harness(event.kind));
@@ -373,7 +391,10 @@ impl HistoryBuilder {
             || history.systems.values().zip(&self.feeds).any(|(system, feed)| {
                 let late_acks = system.events::<LateAck>().filter(|_| !system.devices.is_empty());
                 let mut acknowledged = late_acks.filter_map(|it| system.item(it.item));
+                let digest = &system.operations.digest;
                 (feed.has_forgotten && feed.needs_all_operations(history, system))
+                    || (digest.count() > 0 && !(digest.is_confirmed() && system.devices.is_empty()))
+                    || (feed.activity.is_outdated && !system.quiet_periods.is_empty())
                     || acknowledged.any(|item| item.intended < feed.watermarks.deliveries())
             })
     }
@@ -414,9 +435,14 @@ impl HistoryBuilder {
     }
 
     fn add_read(&mut self, read: &ReadBack, observer: &mut Observer<'_>) {
-        let stored = StoredRead::new(read, self.system(&read.system).0.names.intern(&read.log).clone());
+        let (system, _) = self.system(&read.system);
+        let log = system.names.intern(&read.log).clone();
+        let digested = system.operations.digest_read(read, log.id());
+        let read = digested.as_ref().unwrap_or(read);
+        let mut stored = StoredRead::new(read, log);
+        stored.missed = digested.is_some().then(|| system.missed.clone());
         let (began, is_full) = (read.began, stored.is_full());
-        let sources = stored.items().map(|it| Source::Read {
+        let sources = stored.kept_items().map(|it| Source::Read {
             began,
             is_full,
             is_repeat: it.is_repeat,
@@ -533,13 +559,25 @@ impl HistoryBuilder {
             steady_end,
             retry_interval: self.patience.retry,
         };
-        let mut may_forget = Vec::new();
+        let (mut may_forget, stable_for) = (Vec::new(), history.stable_for());
         for (system, feed) in history.systems.values().zip(&mut self.feeds) {
             feed.pass_on(history, system, limits, observer);
             may_forget.push(!feed.needs_all_operations(history, system));
         }
         for ((system, feed), may_forget) in self.history.systems.values_mut().zip(&mut self.feeds).zip(may_forget) {
-            feed.has_forgotten |= may_forget && system.operations.forget_before(feed.watermarks.operations());
+            // A consumer's arrivals and a read during the load are compared with each write.
+            let digests_writes = self.digests_writes && system.devices.is_empty() && system.reads.is_empty();
+            feed.has_forgotten |= may_forget
+                && system
+                    .operations
+                    .forget_before(feed.watermarks.operations(), digests_writes);
+            let quiet = feed
+                .activity
+                .quiet_times(&self.history.changes, stable_for, self.known_until);
+            // The checks of a placement map follow the progress of each move.
+            for period in quiet.into_iter().filter(|_| !feed.has_placement) {
+                feed.observed -= system.drop_samples(period, feed.observed);
+            }
         }
     }
 
@@ -686,6 +724,27 @@ impl HistoryBuilder {
             observer(&self.history, system, &[Input::End]);
         }
         self.history
+    }
+}
+
+impl SystemView {
+    /// Drops the passed health checks of a quiet `period`, and its status samples among the first `seen`. Returns the number of
+    /// those samples.
+    fn drop_samples(&mut self, period: Range<Nanos>, seen: usize) -> usize {
+        let first = self.health_checks.partition_point(|it| it.done < period.start);
+        self.health_checks
+            .extract_if(first.., |it| it.error.is_none() && period.contains(&it.done))
+            .for_each(drop);
+        let first = self.observed[..seen].partition_point(|it| it.at < period.start);
+        let dropped = self
+            .observed
+            .extract_if(first..seen, |it| period.contains(&it.at))
+            .count();
+        match self.quiet_periods.last_mut() {
+            Some(last) if last.end == period.start => last.end = period.end,
+            _ => self.quiet_periods.push(period),
+        }
+        dropped
     }
 }
 

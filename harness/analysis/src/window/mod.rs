@@ -4,15 +4,19 @@
 //! [`LogicalOp`], one [`Item`] and one [`Delivery`].
 //!
 //! [`HistoryBuilder`] keeps each operation in a window until it is finished, and then passes it on once, as an [`Input`].
-//! An operation that has nothing to check, such as an HTTP request, is then forgotten. Writes and their arrivals stay in packed
-//! tables, because the final read is compared with them.
+//! An operation that has nothing to check, such as an HTTP request, is then forgotten. So is an old write that went as planned,
+//! which leaves a digest for the final read. Other writes and their arrivals stay in packed tables.
+//!
+//! Forgetting never changes a result. Whatever asks for something forgotten sets a flag, and the history is then read again.
 
 mod audit;
 mod builder;
 mod copies;
 mod counts;
 mod deliveries;
+mod digest;
 mod extension;
+pub(crate) mod host;
 mod input;
 mod items;
 mod name;
@@ -20,6 +24,7 @@ mod node_requests;
 mod nodes;
 mod operations;
 mod queue;
+mod quiet;
 mod reads;
 mod slices;
 mod table;

@@ -9,13 +9,14 @@ use std::{
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
-    history::{CONSUMER, Class, Operation, Outcome, Subject},
+    history::{CONSUMER, Class, Operation, Outcome, ReadBack, ReadItem, Subject},
 };
 
 use super::{
     Attempt, AttemptLabels, AttemptSubject, CommitStatus, Item, LogicalOp, Name, SystemView,
+    digest::{KEPT_FOR, Sum, WriteDigest},
     items::is_served,
-    table::{Table, narrow},
+    table::{BLOCK_IDS, Table, narrow},
 };
 
 /// Stands for all scheduled times.
@@ -204,8 +205,13 @@ struct Span {
     latest: Nanos,
     /// The id of any of its operations.
     id: u64,
-    /// Whether any of its operations has a subject, such as a write, which a checker may look up later.
-    has_subjects: bool,
+    /// From the earliest time at which one was scheduled or sent to the end of the last attempt.
+    began: Nanos,
+    finished: Nanos,
+    /// Its regular writes.
+    writes: Sum,
+    /// Whether it has an operation that a checker may look up later, such as a write that is not regular.
+    is_needed: bool,
 }
 
 /// The operations of one system, and the values that they share.
@@ -235,6 +241,7 @@ pub(super) struct Operations {
     lowest_item: Option<u64>,
     /// Whether the item with the lowest id is addressed to a driver's consumer.
     pub(super) is_consumed: bool,
+    pub(super) digest: WriteDigest,
 }
 
 impl Operations {
@@ -243,15 +250,51 @@ impl Operations {
         self.retries.pack_idle(idle_rounds);
     }
 
-    /// Forgets the operations without a subject that were scheduled before `until`, a block at a time. Returns whether
-    /// there were any.
-    pub(super) fn forget_before(&mut self, until: Nanos) -> bool {
-        let spans = self.spans.iter_mut();
-        let forgotten = spans.filter_map(|span| span.take_if(|it| !it.has_subjects && it.latest < until));
-        forgotten.fold(false, |_, span| {
-            self.rows.remove_block_of(span.id);
-            self.retries.remove_block_of(span.id);
-            true
+    /// Forgets the operations that were scheduled before `until` and that no checker needs, a block at a time. Old regular writes
+    /// are among them if `digests_writes`. Returns whether there were any.
+    pub(super) fn forget_before(&mut self, until: Nanos, digests_writes: bool) -> bool {
+        let mut has_forgotten = false;
+        for slot in &mut self.spans {
+            let Some(span) = slot.as_mut().filter(|it| !it.is_needed && it.latest < until) else {
+                continue;
+            };
+            if span.writes.count > 0 {
+                if !digests_writes || span.finished.plus(KEPT_FOR) >= until {
+                    continue;
+                }
+                let first = span.id - span.id % BLOCK_IDS;
+                span.is_needed = !self.digest.take_over(
+                    first..first.saturating_add(BLOCK_IDS),
+                    span.began..span.finished,
+                    span.writes,
+                );
+            }
+            if let Some(span) = slot.take_if(|it| !it.is_needed) {
+                self.rows.remove_block_of(span.id);
+                self.retries.remove_block_of(span.id);
+                has_forgotten = true;
+            }
+        }
+        has_forgotten
+    }
+
+    /// Compares a read of the log `log` with the forgotten writes. Returns the read without them, or `None` if there are none.
+    pub(super) fn digest_read(&mut self, read: &ReadBack, log: u32) -> Option<ReadBack> {
+        if self.digest.count() == 0 {
+            return None;
+        }
+        let mut digest = std::mem::take(&mut self.digest);
+        let items = digest.add_read(read, log, |item| {
+            self.write(item).map(|it| (it.sent..it.done, it.answered))
+        });
+        self.digest = digest;
+        let (system, log, changes) = (read.system.clone(), read.log.clone(), read.changes.clone());
+        Some(ReadBack {
+            system,
+            log,
+            items,
+            changes,
+            ..*read
         })
     }
 
@@ -413,10 +456,49 @@ impl SystemView {
             earliest: row.intended,
             latest: row.intended,
             id: row.id,
-            has_subjects: false,
+            began: row.intended,
+            finished: row.finished,
+            writes: Sum::default(),
+            is_needed: false,
         });
         (span.earliest, span.latest) = (span.earliest.min(row.intended), span.latest.max(row.intended));
-        span.has_subjects |= !matches!(event.subject, Subject::Nothing);
+        (span.began, span.finished) = (
+            span.began.min(row.intended).min(row.sent),
+            span.finished.max(row.finished),
+        );
+        span.is_needed |= match event.subject {
+            Subject::Nothing => false,
+            Subject::Item {
+                item,
+                author,
+                hash,
+                position,
+                ..
+            } if self.devices.is_empty() => {
+                let is_plain =
+                    before.is_none() && event.last && event.outcome == Outcome::Ok && row.item == Some(row.id);
+                let log = table.routes[row.route as usize].log.unwrap_or_default();
+                let is_regular = table.digest.add_write(
+                    item,
+                    (event.session, log),
+                    row.sent..row.finished,
+                    position.filter(|_| is_plain),
+                );
+                if let Some(position) = position.filter(|_| is_regular) {
+                    span.writes.add(
+                        log,
+                        &ReadItem {
+                            position,
+                            author,
+                            item: Some(item),
+                            hash,
+                        },
+                    );
+                }
+                !is_regular
+            }
+            _ => true,
+        };
         if let Some(item) = row.item {
             if item != row.id {
                 table.writers.insert(item, row.id);
@@ -558,6 +640,7 @@ impl SystemView {
     /// operations without a subject are left only if the system has sessions or admin operations.
     pub(crate) fn operations_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = LogicalOp<'_>> + Clone {
         let table = &self.operations;
+        self.missed.set_if(table.digest.may_have_any_in(&intended));
         table.scan(intended).map(|row| {
             let (first, route) = (&table.labels[row.first as usize].0, &table.routes[row.route as usize]);
             LogicalOp {
@@ -681,13 +764,21 @@ impl SystemView {
 
     /// Like [`SystemView::items`], for a range of scheduled times.
     pub fn items_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = Item<'_>> + Clone {
+        self.missed.set_if(self.operations.digest.may_have_any_in(&intended));
+        self.kept_items_in(intended)
+    }
+
+    /// Like [`SystemView::items_in`], without the writes that a digest stands for.
+    pub(super) fn kept_items_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = Item<'_>> + Clone {
         self.operations.scan(intended).filter_map(|row| self.item_of(&row))
     }
 
     /// Returns the item with this id, if the run wrote it.
     #[must_use]
     pub fn item(&self, id: u64) -> Option<Item<'_>> {
-        self.item_of(&self.operations.write(id)?)
+        let row = self.operations.write(id);
+        self.missed.set_if(row.is_none() && self.operations.digest.may_have(id));
+        self.item_of(&row?)
     }
 
     #[inline]

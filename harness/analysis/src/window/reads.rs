@@ -7,7 +7,7 @@ use firedrill_core::{
     history::{Custom, CustomChange, LateAck, ReadBack},
 };
 
-use super::{Name, SystemView, table::Packed};
+use super::{Name, SystemView, table::Packed, view::Missed};
 
 /// The number of entries that are packed together.
 const CHUNK: usize = 1024;
@@ -23,6 +23,8 @@ pub struct StoredRead {
     pub after: Option<u64>,
     pub changes: Vec<Custom<dyn CustomChange>>,
     chunks: Vec<Packed<4>>,
+    /// The flag of its system, if the entries of forgotten writes are left out.
+    pub(super) missed: Option<Missed>,
 }
 
 /// An entry of a [`StoredRead`].
@@ -56,11 +58,18 @@ impl StoredRead {
             after: read.after,
             changes: read.changes.clone(),
             chunks: chunks.collect(),
+            missed: None,
         }
     }
 
     /// Returns the entries, in log order.
     pub fn items(&self) -> impl Iterator<Item = Found> + Clone {
+        self.missed.iter().for_each(|it| it.set_if(true));
+        self.kept_items()
+    }
+
+    /// Like [`StoredRead::items`], without the writes that a digest stands for.
+    pub(crate) fn kept_items(&self) -> impl Iterator<Item = Found> + Clone {
         self.chunks().flatten()
     }
 
@@ -119,7 +128,9 @@ impl SystemView {
     /// Returns whether the run wrote this item, and the final read of its log has it. Needs a finished history.
     #[must_use]
     pub fn is_stored(&self, item: u64) -> bool {
-        self.evidence.stored.contains(item)
+        let is_stored = self.evidence.stored.contains(item);
+        self.missed.set_if(!is_stored && self.operations.digest.may_have(item));
+        is_stored
     }
 
     /// Returns whether the final read of `log` has this id, although the run did not write it to that log. Needs a

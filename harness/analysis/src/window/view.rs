@@ -3,6 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -37,7 +41,7 @@ pub struct History {
     pub(crate) revision: u64,
     /// Events about the harness itself.
     pub harness: Vec<HarnessEvent>,
-    /// The host's load, in time order.
+    /// The host's load, in time order. Consecutive samples without a sign of overload are merged.
     pub host: Vec<HostSample>,
     /// The violations that the run reported while it went on, as recorded. No check reads them.
     pub violations: Vec<firedrill_core::history::Violation>,
@@ -47,6 +51,8 @@ pub struct History {
     pub ended: Nanos,
     /// Whether the last event has come.
     pub(crate) is_finished: bool,
+    /// Whether the analysis may drop what it expects not to need. It may not in a second pass.
+    pub(crate) may_forget: bool,
     /// The ids of its traces.
     pub trace_ids: TraceIds,
 }
@@ -64,7 +70,7 @@ pub struct SystemView {
     pub guarantee: Option<Guarantee>,
     /// The other systems whose faults can cause an outage of this one.
     pub affected_by: BTreeSet<String>,
-    /// Health checks of its nodes, as recorded.
+    /// Health checks of its nodes, as recorded. Those that passed in a quiet time are dropped, as in [`SystemView::observed`].
     pub health_checks: Vec<HealthCheck>,
     /// The first item id that more than one operation uses, which indicates a generator bug.
     pub item_conflict: Option<u64>,
@@ -81,6 +87,7 @@ pub struct SystemView {
     /// Incremental and final reads, sorted by start time.
     pub reads: Vec<StoredRead>,
     /// Node status samples, in time order. Of their gauges, only [`firedrill_core::history::STATUS_DELAY_GAUGE`] is kept.
+    /// A sample is dropped if no role changed and nothing else happened for 10 s before and after it. Monitors see every sample.
     pub observed: Vec<Observed>,
     /// Process events, in time order.
     pub processes: Vec<ProcessEvent>,
@@ -100,6 +107,9 @@ pub struct SystemView {
     pub(crate) clock_error: Duration,
     /// Increases whenever a client fault begins or ceases to hold a session.
     pub(crate) holds_revision: u64,
+    /// The times whose status samples have been dropped, in order.
+    pub(crate) quiet_periods: Vec<Range<Nanos>>,
+    pub(super) missed: Missed,
     /// When each session first sent an operation or opened a stream.
     pub(super) first_seen: LookupMap<u64, Nanos>,
     pub(super) counts: OperationCounts,
@@ -109,6 +119,19 @@ pub struct SystemView {
     pub(super) arrivals: Arrivals,
     pub(super) evidence: ReadEvidence,
     pub(super) audit: Audit,
+}
+
+/// Whether something has asked for events that were forgotten. Clones share the flag.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Missed(Arc<AtomicBool>);
+
+impl Missed {
+    #[inline]
+    pub(super) fn set_if(&self, is_missed: bool) {
+        if is_missed {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
 }
 
 /// A change of a device's session. The fields are those of [`SessionEvent`](firedrill_core::history::SessionEvent).
@@ -161,6 +184,11 @@ impl History {
     pub fn faults_affecting<'a>(&'a self, system: &'a SystemView) -> impl Iterator<Item = &'a FaultWindow> {
         let faults = self.faults.iter();
         faults.filter(move |it| it.system == system.name || system.affected_by.contains(&it.system))
+    }
+
+    /// Returns whether a result needed events that were forgotten, so that the history must be read again.
+    pub(crate) fn has_missed_events(&self) -> bool {
+        self.systems.values().any(|it| it.missed.0.load(Ordering::Relaxed))
     }
 
     /// Returns whether the history has a harness event of this kind.
@@ -227,6 +255,11 @@ impl SystemView {
         }
         periods.extend(open.into_values().map(|it| (it, it.at..Nanos(u64::MAX))));
         periods
+    }
+
+    /// Notes that a result needs events that were forgotten.
+    pub(crate) fn miss_forgotten_events(&self) {
+        self.missed.set_if(true);
     }
 
     /// Returns the name whose [`Name::id`] is `id`.

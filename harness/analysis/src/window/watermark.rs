@@ -16,8 +16,8 @@ use super::{CommitStatus, Delivery, Item, LogicalOp, SystemView};
 
 /// About this many operations or deliveries are passed on at once. They fit in the processor's cache.
 const BATCH: usize = 128;
-/// For this long, the watermark waits for the delivery of a message that may or may not have been sent.
-const UNKNOWN_DELIVERY_WAIT: Duration = Duration::from_secs(60);
+/// For this long, the watermark waits for a delivery. The message is then passed on as undelivered.
+const DELIVERY_WAIT: Duration = Duration::from_secs(60);
 
 /// How far the watermarks may move.
 #[derive(Clone, Copy, Debug)]
@@ -159,7 +159,9 @@ impl Watermarks {
             _ if limits.is_end() => true,
             Some(at) => at <= self.last_scheduled,
             None if it.item.commit_status == CommitStatus::Failed => true,
-            None => !it.is_due() && it.item.finished.plus(UNKNOWN_DELIVERY_WAIT) <= limits.known_until,
+            // A session may be offline for any length of time.
+            None if it.is_due() && !system.sessions.is_empty() => false,
+            None => it.item.finished.plus(DELIVERY_WAIT) <= limits.known_until,
         };
         let scan = |period: Range<Nanos>| {
             let items = system.items_in(if system.devices.is_empty() {

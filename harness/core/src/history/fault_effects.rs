@@ -19,6 +19,9 @@ pub struct FaultEffects {
     /// Whether keys move from the first affected shard to the second.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub moves_keys: bool,
+    /// Whether it is over once it has taken effect, such as a leader transfer. Any other fault may still get a heal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_no_heal: bool,
     /// A few words for its kind, such as `network partition`, if they differ from the kind's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,

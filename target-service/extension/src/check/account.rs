@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_analysis::{
-    checks::{CheckAccumulator, Checker, Monitor, describe, register_checker},
+    checks::{CheckAccumulator, Checker, Monitor, Policy, describe, register_checker},
     window::{History, Input, SystemView},
 };
 use firedrill_core::{
@@ -27,6 +27,13 @@ impl Checker for Account {
 
     fn description(&self) -> &'static str {
         "an accepted sign-up is durable, and each phone number has one account"
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            accepts_digests: true,
+            ..Policy::default()
+        }
     }
 
     fn monitor(&self) -> Option<Monitor> {

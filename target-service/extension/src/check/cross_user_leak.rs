@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_analysis::{
-    checks::{CheckAccumulator, Checker, Monitor, describe, register_checker},
+    checks::{CheckAccumulator, Checker, Monitor, Policy, describe, register_checker},
     window::{History, Input, Item, Name, Sighting, SystemView},
 };
 use firedrill_core::base::Nanos;
@@ -25,6 +25,13 @@ impl Checker for CrossUserLeak {
 
     fn description(&self) -> &'static str {
         "users receive nothing from conversations that they were never part of"
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            accepts_digests: true,
+            ..Policy::default()
+        }
     }
 
     fn monitor(&self) -> Option<Monitor> {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use firedrill_analysis::{
-    checks::{CheckAccumulator, Checker, Monitor, describe, register_checker},
+    checks::{CheckAccumulator, Checker, Monitor, Policy, describe, register_checker},
     window::{History, Input, SystemView},
 };
 use firedrill_core::{base::Nanos, history::Notification};
@@ -23,6 +23,13 @@ impl Checker for ReceiptRegress {
 
     fn description(&self) -> &'static str {
         "delivery and read marks never decrease"
+    }
+
+    fn policy(&self) -> Policy {
+        Policy {
+            accepts_digests: true,
+            ..Policy::default()
+        }
     }
 
     fn monitor(&self) -> Option<Monitor> {

@@ -42,7 +42,8 @@ impl Checker for Misattributed {
         }))
     }
 
-    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed");
+        tally.add_assertions(system.totals.digested);
     }
 }

@@ -41,7 +41,8 @@ impl Checker for Corrupted {
         }))
     }
 
-    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed");
+        tally.add_assertions(system.totals.digested);
     }
 }

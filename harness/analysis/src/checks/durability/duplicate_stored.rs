@@ -31,8 +31,9 @@ impl Checker for DuplicateStored {
         Some(monitor(false))
     }
 
-    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no response or read reported a position");
+        tally.add_assertions(system.totals.digested);
     }
 }
 

@@ -36,6 +36,7 @@ impl Checker for Phantom {
 
     fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was observed");
+        tally.add_assertions(system.totals.digested);
         // A send is recorded when it ends, so a truncated history lacks those that were in flight.
         if history.phases.start(Phase::TearDown).is_none() {
             tally.doubt("the history is truncated and may lack its send");

@@ -54,7 +54,8 @@ impl Checker for SenderReorder {
         }))
     }
 
-    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no observer saw two messages from the same device in one conversation");
+        tally.add_assertions(system.totals.digested);
     }
 }

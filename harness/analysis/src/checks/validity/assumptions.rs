@@ -76,7 +76,7 @@ fn empty_at_start(system: &SystemView, tally: &mut CheckAccumulator) {
     // An incremental read does not cover the start of the log.
     for read in system.reads.iter().filter(|read| read.is_full()) {
         let is_written = |item: Option<u64>| item.is_some_and(|it| system.is_stored(it) || system.item(it).is_some());
-        let mut foreign = read.items().filter(|it| !is_written(it.item)).peekable();
+        let mut foreign = read.kept_items().filter(|it| !is_written(it.item)).peekable();
         if foreign.peek().is_none() {
             continue;
         }

@@ -4,17 +4,14 @@ use std::{ops::Range, time::Duration};
 
 use firedrill_core::base::{Nanos, Reorder, millis};
 
-use crate::{
-    metrics::{
-        Measurement,
-        recovery::{
-            episode::Episode,
-            harness_lag::STALL_THRESHOLD,
-            sample::{Members, StoredSample},
-            status::StatusContext,
-        },
+use crate::metrics::{
+    Measurement,
+    recovery::{
+        episode::Episode,
+        harness_lag::{HarnessLag, STALL_THRESHOLD},
+        sample::StoredSample,
+        sample_index::SampleIndex,
     },
-    window::SystemView,
 };
 
 /// A backlog that forms after the heal counts if it lasts this long and exceeds twice the usual level. Less is jitter.
@@ -105,11 +102,9 @@ pub(crate) struct Backlog {
     usual_delay: Duration,
     /// The highest backlog in the steady phase.
     usual_level: i64,
-    /// Sorted. The next three lists have an entry for the messages acknowledged up to each heal, and one for the rest.
+    /// Sorted. The next two lists have an entry for the messages acknowledged up to each heal, and one for the rest.
     heals: Vec<Nanos>,
     latest_delivery: Vec<Nanos>,
-    /// How long before an acknowledgement its message may have been scheduled.
-    ack_latency_max: Vec<Duration>,
     /// The [`times`] of the first message that was not slow.
     first_normal: Vec<(Nanos, Nanos)>,
     /// The [`times`] of the messages that took longer than usual. Sorted.
@@ -134,22 +129,14 @@ impl Backlog {
         }
     }
 
-    /// Returns the time from `at` to the next acknowledgement, up to [`BACKLOG_MIN`]. Zero if there is none.
-    fn until_next_ack(&self, system: &SystemView, members: &Members, at: Nanos) -> Duration {
+    /// Returns at least the time from `at` to the next acknowledgement, up to [`BACKLOG_MIN`]. Zero if there is none.
+    fn until_next_ack(&self, samples: &SampleIndex<'_>, at: Nanos) -> Duration {
         if self.last_ack < Some(at) {
             return Duration::ZERO;
         }
-        let mut next = at.plus(BACKLOG_MIN);
-        let part = |at| self.heals.partition_point(|heal| *heal < at);
-        let latency_max = self.ack_latency_max[part(at)..=part(next)].iter().max();
-        for delivery in system.deliveries_in(at.minus(latency_max.copied().unwrap_or_default())..next) {
-            match delivery.item.acked {
-                _ if delivery.item.intended >= next => break,
-                Some(acked) if acked >= at && members.contains(delivery.session) => next = next.min(acked),
-                _ => {}
-            }
-        }
-        next.since(at)
+        let limit = at.plus(BACKLOG_MIN);
+        let acks = samples.overlapping(at, limit).filter_map(|it| it.waiting_since.get());
+        acks.filter(|acked| *acked >= at).fold(limit, Nanos::min).since(at)
     }
 }
 
@@ -181,7 +168,7 @@ impl BacklogBuilder {
         let backlog = &mut self.backlog;
         heals.clone_into(&mut backlog.heals);
         backlog.latest_delivery.resize(heals.len() + 1, Nanos(0));
-        backlog.ack_latency_max.resize(heals.len() + 1, Duration::ZERO);
+
         backlog.first_normal.resize(heals.len() + 1, (NEVER, NEVER));
     }
 
@@ -197,7 +184,7 @@ impl BacklogBuilder {
             backlog.first_normal[part] = backlog.first_normal[part].min((acked, shown));
         }
         backlog.last_ack = backlog.last_ack.max(Some(acked));
-        backlog.ack_latency_max[part] = backlog.ack_latency_max[part].max(acked.since(delivery.intended));
+
         let changed = |at, pending| backlog.change_level(at, pending);
         self.level.add(delivery.intended, (acked, shown), changed);
     }
@@ -214,9 +201,9 @@ impl BacklogBuilder {
 /// Returns the time from the heal until the messages held up by the fault are delivered and the backlog has returned,
 /// for the last time, to its highest level of the steady phase. `None` without a heal or without acknowledged messages.
 pub(crate) fn drained(
-    context: &StatusContext<'_>,
+    harness_lag: &HarnessLag,
     episode: &Episode,
-    members: &Members,
+    samples: &SampleIndex<'_>,
     backlog: Option<&Backlog>,
 ) -> Measurement {
     let Some(healed) = episode.healed.filter(|_| episode.heals) else {
@@ -256,13 +243,15 @@ pub(crate) fn drained(
         .chain(last_excursion.map(|(_, until, _)| until));
     match ends.copied().fold(healed, Nanos::max) {
         NEVER => Measurement::Never,
+        // An earlier segment has measured it.
+        drained if drained < episode.segment_start => Measurement::None,
         drained => {
             // A delivery is recorded after it happened. The next message could have been late too, had there been one.
             let unseen = match drained > healed {
-                true => backlog.until_next_ack(context.system, members, drained),
+                true => backlog.until_next_ack(samples, drained),
                 false => Duration::ZERO,
             };
-            let lag = Nanos(context.harness_lag.at(drained)).as_millis_f64();
+            let lag = Nanos(harness_lag.at(drained)).as_millis_f64();
             Measurement::interval(
                 millis(drained.since(healed)),
                 lag + millis(backlog.usual_delay),

@@ -3,7 +3,7 @@
 //! The first samples come after the steady phase has ended, so the baselines are fixed before any sample is judged. For example,
 //! a send by a client in the zone `east` then goes to the collectors of `send` for the groups `all` and `zone:east`.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
@@ -12,27 +12,22 @@ use firedrill_core::{
 use smallvec::SmallVec;
 
 use super::{
-    backlog::{Backlog, BacklogBuilder, UsualBacklog},
+    backlog::{BacklogBuilder, UsualBacklog},
     baseline::{Baseline, SteadySamples},
     episode::start,
+    harness_lag::HarnessLag,
     held_sessions::HeldSessions,
     outage::WINDOW,
     sample::{ALL_CLIENTS, StoredSample, load_window},
-    thinning::{Thinned, Thinner},
+    segment::{Findings, Segment, Surroundings, margin},
+    thinning::Thinner,
 };
 use crate::window::{History, SystemView};
 
-/// The samples of one class as one client group saw it, and what is derived from all of them.
-pub(crate) struct Collected {
-    pub(crate) class: Class,
-    pub(crate) group: String,
-    pub(crate) thinned: Thinned,
-    pub(crate) baseline: Option<Baseline>,
-    /// Only deliveries have one.
-    pub(crate) backlog: Option<Backlog>,
-}
+/// A segment is closed no sooner than this after its start, so most runs are a single segment.
+const SEGMENT_MIN: Duration = Duration::from_secs(60);
 
-/// Builds one [`Collected`].
+/// Builds the segments of one class and client group.
 #[derive(Clone)]
 struct Collector {
     class: Class,
@@ -41,9 +36,36 @@ struct Collector {
     thinner: Thinner,
     baseline: Option<Baseline>,
     backlog: Option<BacklogBuilder>,
+    closed: Findings,
+    /// The scheduled time of the latest sample, and the time at which to look for the end of the segment.
+    latest: Nanos,
+    next_attempt: Nanos,
 }
 
 impl Collector {
+    fn into_segment(self, group: &str) -> Segment {
+        Segment {
+            class: self.class,
+            group: group.to_owned(),
+            thinned: self.thinner.finish(),
+            baseline: self.baseline,
+            backlog: self.backlog.map(BacklogBuilder::finish),
+            earlier: self.closed,
+        }
+    }
+
+    /// Closes the segment at its last calm time, if it has one.
+    fn try_to_close(&mut self, run: Surroundings<'_>, group: &str) {
+        let segment = self.clone().into_segment(group);
+        if let Some(findings) = segment.close(run) {
+            self.thinner
+                .drop_before(findings.until.minus(margin(run.history)), &segment.thinned);
+            self.closed = findings;
+        }
+        // The attempts on a segment that never calms cost a constant multiple of one pass over it.
+        self.next_attempt = self.latest.plus(SEGMENT_MIN.max(self.latest.since(self.closed.until)));
+    }
+
     fn set_timeline(&mut self, history: &History, edges: &[Nanos]) {
         self.thinner.set_edges(edges);
         if let Some(backlog) = &mut self.backlog {
@@ -143,6 +165,10 @@ impl Collectors {
         }
     }
 
+    pub(crate) fn has_deliveries(&self) -> bool {
+        self.list.iter().any(|it| it.class == Class::Deliver)
+    }
+
     /// Returns the number of samples that are kept.
     pub(crate) fn len(&self) -> usize {
         self.list.iter().map(|it| it.thinner.len()).sum()
@@ -168,7 +194,7 @@ impl Collectors {
         match of_deliveries {
             true => system
                 .deliveries_in(period)
-                .for_each(|it| add(Class::Deliver, StoredSample::of_delivery(history, &it))),
+                .for_each(|it| add(Class::Deliver, StoredSample::of_delivery(&it))),
             false => system
                 .operations_in(period)
                 .for_each(|it| add(it.class, StoredSample::of_operation(&it))),
@@ -189,6 +215,9 @@ impl Collectors {
             thinner: Thinner::new(baseline.as_ref()),
             baseline,
             backlog: normal.backlog.map(BacklogBuilder::new),
+            closed: Findings::default(),
+            latest: Nanos(0),
+            next_attempt: load_window(history).start.plus(SEGMENT_MIN),
         };
         collector.set_timeline(history, &self.edges.0);
         self.list.push(collector);
@@ -232,22 +261,46 @@ impl Collectors {
                 let sample = limit.map_or(Some(*sample), |limit| self.held.0.without_holds(sample, limit));
                 if let Some(sample) = sample.filter(|it| load.contains(&it.intended)) {
                     collector.thinner.add(&sample);
+                    collector.latest = sample.intended;
                 }
             }
         }
     }
 
-    /// Returns the classes and groups that had samples during the load.
-    pub(crate) fn finish(mut self, history: &History, system: &SystemView) -> Vec<Collected> {
-        self.update_timeline(history, system);
-        let collected = self.list.into_iter().map(|it| Collected {
-            class: it.class,
-            group: self.groups.label(it.group).to_owned(),
-            thinned: it.thinner.finish(),
-            baseline: it.baseline,
-            backlog: it.backlog.map(BacklogBuilder::finish),
+    /// Closes the segments that are long enough. Returns the time up to which all are closed, if any was tried.
+    pub(crate) fn close_segments(
+        &mut self,
+        history: &History,
+        system: &SystemView,
+        harness_lag: &HarnessLag,
+    ) -> Option<Nanos> {
+        let mut due = self
+            .list
+            .iter_mut()
+            .filter(|it| it.latest >= it.next_attempt)
+            .peekable();
+        due.peek()?;
+        due.for_each(|it| {
+            it.try_to_close(
+                Surroundings {
+                    history,
+                    system,
+                    harness_lag,
+                },
+                self.groups.label(it.group),
+            )
         });
-        collected.filter(|it| it.thinned.samples.len() > 0).collect()
+        self.list.iter().map(|it| it.closed.until).min()
+    }
+
+    /// Returns the last segment of each class and group that had samples during the load.
+    pub(crate) fn finish(mut self, history: &History, system: &SystemView) -> Vec<Segment> {
+        self.update_timeline(history, system);
+        let segments = self.list.into_iter().map(|it| {
+            let group = self.groups.label(it.group);
+            it.into_segment(group)
+        });
+        segments.filter(|it| it.thinned.samples.len() > 0).collect()
     }
 }
 

@@ -30,6 +30,8 @@ pub struct Episode {
     /// The start of the window for gaps. For a fault this is `effective`. For the whole run it is the steady phase, so
     /// that outages unrelated to any fault are also seen.
     pub watched_from: Nanos,
+    /// The start of the segment that is being measured. It is zero unless earlier segments have been closed.
+    pub(crate) segment_start: Nanos,
     /// When this fault and all overlapping ones had ended, or `None` if one never did.
     pub healed: Option<Nanos>,
     /// Whether the fault needed healing, so that metrics from the heal apply.
@@ -45,6 +47,23 @@ pub struct Episode {
 }
 
 impl Episode {
+    /// Returns the part of the episode that lies in the segment from `start` on.
+    pub(crate) fn from_segment(mut self, start: Nanos) -> Self {
+        (self.segment_start, self.watched_from) = (start, self.watched_from.max(start));
+        self
+    }
+
+    /// Returns the time from which the segment's operations count: the effect, or else the start of the segment.
+    pub(crate) fn counted_from(&self) -> Nanos {
+        self.effective.max(self.segment_start)
+    }
+
+    /// Returns the time between the effect and the heal that lies in the segment.
+    pub(crate) fn until_heal(&self) -> (Nanos, Nanos) {
+        let end = self.healed.unwrap_or(self.horizon).min(self.horizon);
+        (self.counted_from(), end.max(self.segment_start))
+    }
+
     /// Returns the time from which the metrics after the heal count, if they apply and there was a heal.
     pub(crate) fn heal(&self) -> Option<Nanos> {
         self.healed.filter(|_| self.heals)
@@ -116,14 +135,25 @@ pub(crate) fn start(fault: &FaultWindow) -> Nanos {
 /// Returns one episode for the whole run and one for each fault or burst that took effect.
 #[must_use]
 pub fn episodes(history: &History, system: &SystemView) -> Vec<Episode> {
+    episodes_until(history, system, Nanos(u64::MAX), |_| true)
+}
+
+/// Returns the episode of the whole run and those of the faults whose id `is_wanted`, as if the run had ended at `end`.
+pub(crate) fn episodes_until(
+    history: &History,
+    system: &SystemView,
+    end: Nanos,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Vec<Episode> {
     let confirmed: Vec<FaultWindow> = history
         .faults_affecting(system)
         .filter(|f| f.effective.is_some() && (f.outcome == FaultOutcome::Installed || f.bursts > 0))
+        .filter(|fault| start(fault) < end)
         .map(|fault| seen_from(system, fault.clone()))
         .collect();
-    let load_end = history.load_end();
+    let load_end = history.load_end().min(end);
     let mut episodes = vec![whole_run(history, &confirmed, load_end)];
-    for fault in &confirmed {
+    for fault in confirmed.iter().filter(|it| is_wanted(&it.id)) {
         let others: Vec<_> = confirmed
             .iter()
             .filter(|other| other.id != fault.id && !same_fault(fault, other) && other.bursts == 0)
@@ -165,6 +195,7 @@ fn fault_episode(fault: &FaultWindow, mut others: Vec<(Nanos, Option<Nanos>)>, l
         fault: fault.id.clone(),
         effective,
         watched_from: effective,
+        segment_start: Nanos(0),
         healed: ended,
         heals: fault.healed.is_some() || fault.heal_requested.is_some() || fault.heal_failed.is_some(),
         horizon: horizon.max(effective),
@@ -194,6 +225,7 @@ fn whole_run(history: &History, confirmed: &[FaultWindow], load_end: Nanos) -> E
         fault: RUN.to_owned(),
         effective,
         watched_from: history.phases.start(Phase::Steady).unwrap_or(effective).min(effective),
+        segment_start: Nanos(0),
         healed: ended.and_then(|ended| ended.into_iter().max()),
         heals: confirmed
             .iter()

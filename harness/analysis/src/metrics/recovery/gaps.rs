@@ -54,34 +54,42 @@ pub(crate) fn is_watched(episode: &Episode, sample: &Sample<'_>) -> bool {
     episode.fault == RUN || is_affected(episode, sample)
 }
 
-/// Returns the distribution of each client's longest latency during the episode, or `None` if there were no operations.
-#[must_use]
-pub(crate) fn client_gaps(episode: &Episode, samples: &SampleIndex<'_>, late: &HarnessLag) -> Option<ClientGaps> {
-    // Per session, the latency and the harness's lag.
-    let mut longest: LookupMap<u64, (Duration, Duration)> = LookupMap::default();
-    let during = samples.overlapping(episode.watched_from, episode.horizon);
-    for sample in during.filter(|s| !s.probe && is_watched(episode, s)) {
-        let known = longest.entry(sample.session).or_default();
-        if sample.latency() >= known.0 {
-            let record_lag = Duration::from_nanos(late.at(sample.done)).min(sample.latency());
-            *known = (*known).max((sample.latency(), sample.lag.max(record_lag)));
+/// Each client's longest latency, and the harness's lag in that latency.
+#[derive(Clone, Default)]
+pub(crate) struct LongestWaits(LookupMap<u64, (Duration, Duration)>);
+
+impl LongestWaits {
+    /// Adds the operations during the episode.
+    pub(crate) fn add(&mut self, episode: &Episode, samples: &SampleIndex<'_>, late: &HarnessLag) {
+        let during = samples.overlapping(episode.watched_from, episode.horizon);
+        for sample in during.filter(|s| !s.probe && is_watched(episode, s)) {
+            let known = self.0.entry(sample.session).or_default();
+            if sample.latency() >= known.0 {
+                let record_lag = Duration::from_nanos(late.at(sample.done)).min(sample.latency());
+                *known = (*known).max((sample.latency(), sample.lag.max(record_lag)));
+            }
         }
     }
-    let bound = millis(longest.values().map(|(_, lag)| *lag).max()? + STALL_THRESHOLD);
-    let mut all_ms: Vec<f64> = longest
-        .into_values()
-        .filter_map(|(wait, _)| Measurement::millis(millis(wait), 0.0).value())
-        .collect();
-    all_ms.sort_by(f64::total_cmp);
-    let rank = |percent| firedrill_core::base::stats::percentile(&all_ms, percent);
-    Some(ClientGaps {
-        clients: all_ms.len(),
-        p50_ms: rank(50)?,
-        p90_ms: rank(90)?,
-        p99_ms: rank(99)?,
-        max_ms: rank(100)?,
-        bound_ms: Measurement::millis(0.0, bound).bound().unwrap_or(bound),
-    })
+
+    /// Returns the distribution over the clients, or `None` if there were no operations.
+    pub(crate) fn distribution(&self) -> Option<ClientGaps> {
+        let bound = millis(self.0.values().map(|(_, lag)| *lag).max()? + STALL_THRESHOLD);
+        let waits = self
+            .0
+            .values()
+            .filter_map(|(wait, _)| Measurement::millis(millis(*wait), 0.0).value());
+        let mut all_ms = Vec::from_iter(waits);
+        all_ms.sort_by(f64::total_cmp);
+        let rank = |percent| firedrill_core::base::stats::percentile(&all_ms, percent);
+        Some(ClientGaps {
+            clients: all_ms.len(),
+            p50_ms: rank(50)?,
+            p90_ms: rank(90)?,
+            p99_ms: rank(99)?,
+            max_ms: rank(100)?,
+            bound_ms: Measurement::millis(0.0, bound).bound().unwrap_or(bound),
+        })
+    }
 }
 
 /// Finds the longest gaps of successive episodes. It splits the traffic once for each set of watched shards.
@@ -264,9 +272,8 @@ impl<'a> Traffic<'a> {
                 return true;
             };
             let (most, (value, high)) = (run.gap_max(gap, run.wait), thinned.unwrap_or_default());
-            // The upper limit has the same margin as that of a known gap.
-            let margin = run.latency.min(spacing) + 2 * run.lag;
-            thinned = Some((run.gap.min(most).max(value), (most + margin).max(high)));
+            // `wait` counts from a scheduled time to a recorded success, so it already includes the harness's lag.
+            thinned = Some((run.gap.min(most).max(value), most.max(high)));
             false
         };
         let longest = ends
@@ -361,7 +368,9 @@ mod tests {
     }
 
     fn client_gaps(episode: &Episode, samples: &[Sample<'_>], late: &HarnessLag) -> Option<ClientGaps> {
-        super::client_gaps(episode, &SampleIndex::new(samples), late)
+        let mut waits = LongestWaits::default();
+        waits.add(episode, &SampleIndex::new(samples), late);
+        waits.distribution()
     }
 
     fn episode(shards: &[&str]) -> Episode {

@@ -5,20 +5,16 @@
 
 use std::time::Duration;
 
-use firedrill_core::{base::Nanos, history::Phase};
+use firedrill_core::base::Nanos;
 
-use crate::{
-    metrics::{
-        Measurement,
-        recovery::{
-            baseline::Baseline,
-            episode::Episode,
-            sample::{Sample, count},
-            sample_index::SampleIndex,
-            thinning::rank,
-        },
+use crate::metrics::{
+    Measurement,
+    recovery::{
+        baseline::Baseline,
+        sample::{Sample, count},
+        sample_index::SampleIndex,
+        thinning::rank,
     },
-    window::History,
 };
 
 /// Minimum number of successes in the steady phase for a meaningful ratio.
@@ -26,51 +22,58 @@ const SUCCESSES_MIN: usize = 20;
 /// Minimum window length for a meaningful rate, in seconds.
 const WINDOW_MIN_S: f64 = 1.0;
 
-/// Returns successes per second from the fault's effect to its heal, divided by the rate in the steady phase.
-#[must_use]
-pub(crate) fn goodput(
-    history: &History,
-    episode: &Episode,
-    samples: &SampleIndex<'_>,
-    baseline: Option<Baseline>,
-) -> Measurement {
-    let Some(steady) = history.phases.window(Phase::Steady, history.ended) else {
-        return Measurement::Unresolved;
-    };
-    let during = (
-        episode.effective,
-        episode.healed.unwrap_or(episode.horizon).min(episode.horizon),
-    );
-    goodput_ratio(samples, baseline, steady, during)
+/// The successes of the steady phase.
+#[derive(Clone, Copy)]
+pub(crate) struct SteadyRate {
+    successes: usize,
+    /// By how many `successes` may be wrong.
+    error: usize,
+    seconds: f64,
 }
 
-fn goodput_ratio(
-    samples: &SampleIndex<'_>,
-    baseline: Option<Baseline>,
-    steady: (Nanos, Nanos),
-    during: (Nanos, Nanos),
-) -> Measurement {
-    let seconds = |(from, to): (Nanos, Nanos)| to.since(from).as_secs_f64();
-    if seconds(steady) < WINDOW_MIN_S || seconds(during) < WINDOW_MIN_S {
-        return Measurement::Unresolved;
+impl SteadyRate {
+    /// Returns `None` if the `steady` phase is too short or has too few successes.
+    pub(crate) fn of(samples: &SampleIndex<'_>, baseline: Option<Baseline>, steady: (Nanos, Nanos)) -> Option<Self> {
+        // The samples start with the steady phase, so they lack the successes that were in flight at its start.
+        let carried_over = baseline.map_or(0, |it| it.carried_over);
+        let (successes, error) = successes_in(samples, steady);
+        let rate = Self {
+            successes: successes + carried_over,
+            error,
+            seconds: seconds(steady),
+        };
+        (rate.seconds >= WINDOW_MIN_S && rate.successes >= SUCCESSES_MIN).then_some(rate)
     }
+}
+
+fn seconds((from, to): (Nanos, Nanos)) -> f64 {
+    to.since(from).as_secs_f64()
+}
+
+/// Counts the successes that completed in a period. The error is one success, plus those that crossed an edge because of
+/// harness lag.
+fn successes_in(samples: &SampleIndex<'_>, (from, to): (Nanos, Nanos)) -> (usize, usize) {
     // No dropped sample is in flight at either end.
     let dropped_before = |at| rank(samples.all, samples.count_before(at)) - samples.count_before(at);
-    let successes_in = |(from, to)| {
-        let kept = samples.successes_from(from).len() - samples.successes_from(to).len();
-        kept + dropped_before(to) - dropped_before(from)
-    };
-    // The samples start with the steady phase, so they lack the successes that were in flight at its start.
-    let carried_over = baseline.map_or(0, |it| it.carried_over);
-    let (before, during_fault) = (carried_over + successes_in(steady), successes_in(during));
-    if before < SUCCESSES_MIN {
+    let kept = samples.successes_from(from).len() - samples.successes_from(to).len();
+    let error = 1 + samples.delayed_across(from) + samples.delayed_across(to);
+    (kept + dropped_before(to) - dropped_before(from), error)
+}
+
+/// Returns the successes per second `during` a period, divided by the rate in the steady phase.
+pub(crate) fn goodput(
+    samples: &SampleIndex<'_>,
+    baseline: Option<Baseline>,
+    steady: Option<SteadyRate>,
+    during: (Nanos, Nanos),
+) -> Measurement {
+    let Some(steady) = steady.filter(|_| seconds(during) >= WINDOW_MIN_S) else {
         return Measurement::Unresolved;
-    }
-    let of = |successes: f64| (successes / seconds(during)) / (count(before) / seconds(steady));
-    let value = of(count(during_fault));
-    // Allow one success per window, plus those that crossed an edge because of harness lag.
-    let moved = |(from, to)| 1 + samples.delayed_across(from) + samples.delayed_across(to);
-    let bound = of(count(moved(during))) + value * count(moved(steady)) / count(before);
+    };
+    let (successes, error) = successes_in(samples, during);
+    let of = |successes: f64| (successes / seconds(during)) / (count(steady.successes) / steady.seconds);
+    let value = of(count(successes));
+    let bound = of(count(error)) + value * count(steady.error) / count(steady.successes);
     let rounded = |value: f64| (value * 1e4).round() / 1e4;
     // An operation that a stall delayed might have had the other outcome, had it been sent on time.
     let normal = baseline.map_or(Duration::MAX, |it| it.normal_latency());
@@ -109,6 +112,15 @@ fn goodput_ratio(
 mod tests {
     use super::*;
     use crate::metrics::recovery::tests::{at, sample};
+
+    fn goodput_ratio(
+        samples: &SampleIndex<'_>,
+        baseline: Option<Baseline>,
+        steady: (Nanos, Nanos),
+        during: (Nanos, Nanos),
+    ) -> Measurement {
+        goodput(samples, baseline, SteadyRate::of(samples, baseline, steady), during)
+    }
 
     /// Returns one operation every 10 ms. One in every `of` succeeds, and each completes `late` ms after its scheduled
     /// time.

@@ -4,7 +4,7 @@
 //! operation was sent late, those tasks were stalled too, so an event recorded just afterwards may be equally old. This
 //! is the only evidence of stalls shorter than the workload's `STALL_MIN`.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use firedrill_core::{base::Nanos, history::Trigger};
 
@@ -65,6 +65,16 @@ impl HarnessLag {
             _ => self.sent.extend([sent; 2]),
         }
         self.scheduled = intended;
+    }
+
+    /// Forgets the sends and stalls during `period`. The lag at those times is then overestimated.
+    pub(crate) fn forget(&mut self, period: Range<Nanos>) {
+        // `sent` has two entries for each interval.
+        let first = self.sent.partition_point(|at| *at < period.start).next_multiple_of(2);
+        let end = self.sent.partition_point(|at| *at < period.end) / 2 * 2;
+        self.sent.drain(first..end.max(first));
+        self.stalls
+            .retain(|(from, until)| *from < period.start || *until >= period.end);
     }
 
     /// Returns the time up to which no further operation can show a new stall.

@@ -1,38 +1,27 @@
 //! Builds the recovery table: one row per fault and one for the run, for each class, client group and system.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
-use firedrill_core::{
-    base::{LookupSet, Nanos},
-    history::{Class, Trigger},
-};
+use firedrill_core::{base::Nanos, history::Class};
 
 use crate::{
     metrics::{
         Measurement,
         recovery::{
             baseline::Baseline,
-            collect::Collected,
-            episode::{Episode, RUN, episodes, start},
-            full_recovery::{StatusPage, all_clear},
-            gaps::Gaps,
+            episode::{Episode, RUN, episodes},
+            full_recovery::{StatusPage, all_clear, full_recovery},
             harness_lag::HarnessLag,
-            outage::{Outage, Outages, PrefixSums},
+            outage::Outage,
             replica_catch_up::{Commits, replica_catch_up},
             row::Row,
-            row_builder::{RowBuilder, SharedMetrics, is_dense, is_in_proven_outage, tolerated, with_onsets},
             sample::{ALL_CLIENTS, Members},
-            sample_index::SampleIndex,
-            stall::Stalls,
-            starvation::Series,
+            segment::{Findings, Segment, Surroundings},
             status::{Elections, OpenSessions, StatusContext, elections, sessions_back},
         },
     },
     window::{History, SystemView},
 };
-
-/// Additional success ratios for which `time_to_recover` is reported, given enough operations.
-pub const THRESHOLDS: &[(&str, f64)] = &[("99%", 0.99), ("99.9%", 0.999), ("99.999%", 0.99999)];
 
 /// The recovery analysis of one system, used by reports and validity checks.
 #[derive(Clone, Debug, Default)]
@@ -48,6 +37,31 @@ pub struct SystemRecovery {
     pub onsets: BTreeMap<Class, Vec<Option<Nanos>>>,
     /// The intervals that count as downtime: the outages without the healthy intervals inside them.
     pub downtime: BTreeMap<Class, Vec<Outage>>,
+    /// For each class and the id of each fault, the longest time without any success before the heal was requested. Times of
+    /// about 100 ms or less are left out.
+    pub(crate) silences: BTreeMap<Class, Vec<(String, Range<Nanos>)>>,
+}
+
+impl SystemRecovery {
+    /// Adds the baseline and the outages of a class, as all clients saw it.
+    fn add_class(&mut self, class: Class, baseline: Option<Baseline>, found: Findings) {
+        self.silences.insert(class, found.silences);
+        if let Some(baseline) = baseline {
+            let (outages, onsets) = found.outages.into_iter().unzip();
+            self.baselines.insert(class, baseline);
+            self.outages.insert(class, outages);
+            self.onsets.insert(class, onsets);
+            self.downtime.insert(class, found.downtime);
+        }
+    }
+}
+
+/// The metrics of an episode that are the same for all classes and client groups.
+struct SharedMetrics {
+    detect: Measurement,
+    failover: Measurement,
+    replica_catch_up: Measurement,
+    all_clear: Measurement,
 }
 
 /// Filters `rows` to one fault, all clients, and the classes that the plan's loads generate, including their deliveries.
@@ -64,7 +78,8 @@ pub fn rows_of(history: &History, fault: &str, rows: impl IntoIterator<Item = Ro
 /// All that the recovery metrics of one system need of its operations and deliveries.
 pub(crate) struct RecoverySamples {
     pub(crate) harness_lag: HarnessLag,
-    pub(crate) collected: Vec<Collected>,
+    /// The last segment of each class and client group.
+    pub(crate) segments: Vec<Segment>,
 }
 
 /// Analyzes the recovery of one system. The rows for the whole run come first.
@@ -97,15 +112,9 @@ pub(crate) fn analyze(
             failover,
             replica_catch_up: replica_catch_up(system, &commits, episode, episode.heal()),
             all_clear: all_clear(&page, episode, episode.heal(), until),
-            sessions_back: Measurement::None,
         }
     };
     let shared: Vec<SharedMetrics> = episodes.iter().map(of_system).collect();
-    let faults = history
-        .faults_affecting(system)
-        .filter(|fault| fault.effective.is_some());
-    let mut starts: Vec<_> = faults.map(start).collect();
-    starts.sort_unstable();
     let positions: BTreeMap<&str, usize> = episodes.iter().map(|e| e.fault.as_str()).zip(0..).collect();
     // The episodes that make up the run, and each flap.
     let mut parts: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
@@ -114,22 +123,33 @@ pub(crate) fn analyze(
             parts.entry(whole).or_default().extend(positions.get(fault.id.as_str()));
         }
     }
-    for collected in &samples.collected {
-        let members = &Members::of(system, &collected.group);
-        let mut sessions = OpenSessions::new(members);
-        let of_group = |(episode, shared): (&Episode, &SharedMetrics)| SharedMetrics {
-            sessions_back: sessions_back(&context, &mut sessions, episode, episode.heal()),
-            ..*shared
+    let run = Surroundings {
+        history,
+        system,
+        harness_lag: &samples.harness_lag,
+    };
+    for segment in &samples.segments {
+        let mut findings = segment.finish(run, latency_margin);
+        let members = Members::of(system, &segment.group);
+        let mut sessions = OpenSessions::new(&members);
+        let row = |(episode, shared): (&Episode, &SharedMetrics)| {
+            let partial = findings.rows.remove(&episode.fault).unwrap_or_default();
+            // A flap can go on after a long pause, and so change episodes that had seemed to be over.
+            if partial.horizon != episode.horizon {
+                system.miss_forgotten_events();
+            }
+            let sessions_back = sessions_back(&context, &mut sessions, episode, episode.heal());
+            complete(partial.row, episode, shared, sessions_back)
         };
-        let shared = episodes.iter().zip(&shared).map(of_group);
-        let baseline = collected.baseline.map(|it| it.slower_by(latency_margin));
-        let subset = Subset {
-            collected,
-            members,
-            baseline,
-        };
-        let rows = rows_of_subset(&context, (&episodes, &starts), shared, subset, &mut found);
+        let rows = Vec::from_iter(episodes.iter().zip(&shared).map(row));
         found.rows.extend(rows.iter().map(|row| aggregate(&parts, row, &rows)));
+        if segment.group == ALL_CLIENTS {
+            found.add_class(
+                segment.class,
+                segment.baseline.map(|it| it.slower_by(latency_margin)),
+                findings,
+            );
+        }
     }
     found.rows.sort_by_cached_key(|row| {
         let episode_index = positions.get(row.fault.as_str());
@@ -139,90 +159,22 @@ pub(crate) fn analyze(
     found
 }
 
-/// One class as one client group saw it.
-struct Subset<'a> {
-    collected: &'a Collected,
-    members: &'a Members,
-    baseline: Option<Baseline>,
-}
-
-/// Returns one row for each episode. For the group of all clients, also adds the baseline and outages to `found`.
-fn rows_of_subset(
-    context: &StatusContext<'_>,
-    (episodes, starts): (&[Episode], &[Nanos]),
-    shared: impl Iterator<Item = SharedMetrics>,
-    Subset {
-        collected,
-        members,
-        baseline,
-    }: Subset<'_>,
-    found: &mut SystemRecovery,
-) -> Vec<Row> {
-    let (history, class, group) = (context.history, collected.class, collected.group.as_str());
-    let (samples, totals) = collected.thinned.resolve(context.system);
-    let stable_for = history.stable_for();
-    // A surge can make an episode dense on average. An outage in its quiet parts must still be found.
-    let extends = class.info().trigger != Trigger::Connection
-        && episodes.iter().any(|episode| is_dense(&samples, episode, stable_for));
-    let sums =
-        baseline.map(|it| PrefixSums::new(&samples, &totals, &it, stable_for, history.load_end()).extending(extends));
-    let series = baseline
-        .map(|it| Series::of(&samples, &totals, &it))
-        .unwrap_or_default();
-    let outages = |success_min| Some(Outages::of(sums.as_ref()?, success_min, &series.outages, starts));
-    let own = baseline.and_then(|it| outages(it.success_min));
-    let (whole, pieces) = own.map(|it| (it.whole, it.pieces)).unzip();
-    let with_onsets = |outages: Vec<Outage>| Some(with_onsets(outages, &samples, &baseline?));
-    let users: LookupSet<u64> = samples.iter().filter(|s| !s.probe).map(|s| s.session).collect();
-    let faults = history.faults_affecting(context.system);
-    let mut effects: Vec<Nanos> = faults.filter_map(|it| it.effective).collect();
-    effects.sort_unstable();
-    let tolerated = baseline
-        .zip(pieces.as_deref())
-        .map(|(baseline, pieces)| tolerated(&samples, &baseline, &series, pieces, starts));
-    let own = pieces.and_then(with_onsets);
-    let is_in_outage = |at| is_in_proven_outage(own.as_deref().unwrap_or_default(), at);
-    let builder = RowBuilder {
-        history,
-        system: context.system,
-        context,
-        class,
-        group,
-        members,
-        index: SampleIndex::new(&samples),
-        users: users.len(),
-        backlog: collected.backlog.as_ref(),
-        unevaluated: sums.as_ref().map(PrefixSums::unevaluated).unwrap_or_default(),
-        tolerated: tolerated.unwrap_or_default(),
-        stalls: baseline
-            .map(|baseline| Stalls::of(&samples, &baseline, &effects, is_in_outage))
-            .unwrap_or_default(),
-        series: &series,
-        outages: own,
-        outages_by_threshold: THRESHOLDS
-            .iter()
-            .filter_map(|(name, ratio)| Some((*name, *ratio, with_onsets(outages(*ratio)?.pieces)?)))
-            .collect(),
-        samples: &samples,
-        totals: &totals,
-        baseline,
-    };
-    if group == ALL_CLIENTS {
-        found.baselines.extend(baseline.map(|baseline| (class, baseline)));
-        if let Some((outages, onsets)) = whole.and_then(with_onsets).map(|it| it.into_iter().unzip()) {
-            found.outages.insert(class, outages);
-            found.onsets.insert(class, onsets);
-        }
-        found.downtime.extend(
-            builder
-                .outages
-                .as_ref()
-                .map(|pieces| (class, pieces.iter().map(|it| it.0).collect())),
-        );
+/// Adds the metrics that come from statuses and sessions to those from samples.
+fn complete(mut row: Row, episode: &Episode, shared: &SharedMetrics, sessions_back: Measurement) -> Row {
+    (row.detect_ms, row.failover_ms) = (shared.detect, shared.failover);
+    row.all_clear_after_heal_ms = shared.all_clear;
+    row.sessions_back_after_heal_ms = episode.widen(episode.heal(), sessions_back);
+    row.replica_catch_up_ms = episode.widen(episode.heal(), shared.replica_catch_up);
+    row.time_to_first_success_ms = episode.up_to_recovery(row.time_to_first_success_ms, row.time_to_recover_ms);
+    // Only deliveries have a backlog, so full recovery is reported for that class.
+    if row.class == Class::Deliver.name() {
+        row.time_to_full_recovery_ms = full_recovery([
+            row.time_to_recover_after_heal_ms,
+            row.sessions_back_after_heal_ms,
+            row.drained_after_heal_ms,
+        ]);
     }
-    let mut gaps = Gaps::new(&samples, &totals);
-    let row = |(episode, shared)| builder.row(episode, &shared, gaps.worst(episode));
-    episodes.iter().zip(shared).map(row).collect()
+    row
 }
 
 /// Takes the reaction times of the run, or of a flap, from its single faults. Counted from the first fault, they would

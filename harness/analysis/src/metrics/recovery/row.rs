@@ -110,13 +110,20 @@ fn times(row: &Row) -> [(&'static str, &Measurement); 14] {
 }
 
 impl Row {
-    /// Copies the bounds of the times into `bounds_ms`, `intervals_ms` and `bound_ms`.
+    /// Copies the bounds of the metrics into `bounds_ms`, `intervals_ms`, `bound_ms` and `bounds`.
     pub(crate) fn collect_bounds(&mut self) {
         let bound = |(name, time): (&str, &Measurement)| Some((name.to_owned(), time.bound()?));
         let interval = |(name, time): (&str, &Measurement)| Some((name.to_owned(), [time.low()?, time.high()?]));
         self.bounds_ms = times(self).into_iter().filter_map(bound).collect();
         self.intervals_ms = times(self).into_iter().filter_map(interval).collect();
         self.bound_ms = self.bounds_ms.values().copied().fold(0.0, f64::max);
+        let others = [
+            ("lost_user_seconds", &self.lost_user_seconds),
+            ("goodput", &self.goodput),
+            ("amplification", &self.amplification),
+            ("second_dip", &self.second_dip),
+        ];
+        self.bounds = others.into_iter().filter_map(bound).collect();
     }
 
     /// Lowers the lower limits of the times that count slow operations to those in `lenient`, which is the same row with a

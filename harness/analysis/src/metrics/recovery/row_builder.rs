@@ -1,4 +1,7 @@
-//! Computes one row of recovery metrics from the samples and outages of a class and client group.
+//! Computes the metrics of one episode from the samples and outages of one segment.
+//!
+//! For example, with a fault at 5.0 s and outages from 5.0 to 6.2 s and from 9.0 to 9.5 s, `time_to_recover` is 4.5 s,
+//! `downtime` is 1.7 s, and `relapses` is 1.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -11,22 +14,18 @@ use crate::{
     metrics::{
         Measurement,
         recovery::{
-            amplification::amplification,
             backlog::{Backlog, drained},
             baseline::Baseline,
             dip::second_dip,
             episode::Episode,
-            full_recovery::full_recovery,
-            gaps::{affects, client_gaps, is_affected},
-            goodput::goodput,
+            gaps::{affects, is_affected},
+            harness_lag::HarnessLag,
             lost_work::{OutageStats, lost},
             outage::{BLIP_MAX, OPERATIONS_MIN, Outage, UPTIME_MIN, WINDOW},
             row::Row,
-            sample::{Members, Sample, count},
+            sample::{Sample, count},
             sample_index::SampleIndex,
-            stall::Stalls,
             starvation::Series,
-            status::StatusContext,
             thinning::{Totals, count_between},
         },
     },
@@ -40,38 +39,29 @@ const PARTIAL_GAP_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct RowBuilder<'a> {
     pub(crate) history: &'a History,
     pub(crate) system: &'a SystemView,
-    pub(crate) context: &'a StatusContext<'a>,
+    pub(crate) harness_lag: &'a HarnessLag,
     pub(crate) class: Class,
     pub(crate) group: &'a str,
-    pub(crate) members: &'a Members,
+
     pub(crate) samples: &'a [Sample<'a>],
     pub(crate) totals: &'a Totals<'a>,
     pub(crate) index: SampleIndex<'a>,
-    /// The number of sessions, excluding probes.
-    pub(crate) users: usize,
+
     /// Only deliveries have one.
     pub(crate) backlog: Option<&'a Backlog>,
     pub(crate) baseline: Option<Baseline>,
     pub(crate) outages: Option<Outages>,
     pub(crate) series: &'a Series<'a>,
-    /// See [`tolerated`].
-    pub(crate) tolerated: Vec<(Nanos, Duration)>,
-    pub(crate) stalls: Stalls,
+    /// The start and length of the short interruptions and stalls that add to the upper limit of the downtime.
+    pub(crate) unseen: Vec<(Nanos, Duration)>,
+    /// The stalls of the harness that count as a possible outage, in order.
+    pub(crate) stalls: Vec<Range<Nanos>>,
     /// The scheduled times of the bad operations that no window covers.
     pub(crate) unevaluated: Vec<Nanos>,
     pub(crate) outages_by_threshold: Vec<(&'static str, f64, Outages)>,
 }
 
 type Outages = Vec<(Outage, Option<Nanos>)>;
-
-/// The metrics of an episode that are the same for all classes.
-pub(crate) struct SharedMetrics {
-    pub(crate) detect: Measurement,
-    pub(crate) failover: Measurement,
-    pub(crate) replica_catch_up: Measurement,
-    pub(crate) all_clear: Measurement,
-    pub(crate) sessions_back: Measurement,
-}
 
 /// Pairs each outage with its onset: when one of its operations first became evidence against the system. `None` if
 /// only the harness was late.
@@ -89,14 +79,12 @@ pub(crate) fn with_onsets(
     outages.into_iter().map(|outage| (outage, onset(&outage))).collect()
 }
 
-/// Returns the start and length of the longest interruption after each fault that is too small to count as an outage.
-/// It may have been one, so it adds to the upper limit of the downtime. `fault_starts` must be sorted.
+/// Returns the start and length of each interruption that is too small to count as an outage. It may have been one.
 pub(crate) fn tolerated(
     samples: &[Sample<'_>],
     baseline: &Baseline,
     series: &Series<'_>,
     outages: &[Outage],
-    fault_starts: &[Nanos],
 ) -> Vec<(Nanos, Duration)> {
     let mut end = 0;
     let failures = samples.chunk_by(|a, b| !a.ok && !b.ok).filter_map(|run| {
@@ -107,7 +95,7 @@ pub(crate) fn tolerated(
     });
     let starved = series.all().iter().filter(|it| baseline.is_bad(it.first));
     let starved = starved.map(|it| (it.first.intended, it.to.since(it.from)));
-    let mut longest: BTreeMap<usize, (Nanos, Duration)> = BTreeMap::new();
+    let mut found = Vec::new();
     for (at, length) in failures.chain(starved) {
         if next_start(outages, at, |it| (it.from, it.to)).is_none_or(|from| from > at) {
             // What lies in an outage is counted there.
@@ -115,13 +103,10 @@ pub(crate) fn tolerated(
             let later = &outages[outages.partition_point(|it| it.from <= at)..];
             let overlaps = later.iter().take_while(|it| it.from < end);
             let length = length.saturating_sub(overlaps.map(|it| it.end(end).min(end).since(it.from)).sum());
-            let known = longest
-                .entry(fault_starts.partition_point(|start| *start <= at))
-                .or_default();
-            *known = std::cmp::max_by_key(*known, (at, length), |it| it.1);
+            found.push((at, length));
         }
     }
-    longest.into_values().collect()
+    found
 }
 
 /// Returns whether `at` lies in one of the `outages` that the harness's lag does not explain.
@@ -132,8 +117,8 @@ pub(crate) fn is_in_proven_outage(outages: &[(Outage, Option<Nanos>)], at: Nanos
 
 /// Returns whether the average window of the episode has enough operations to be evaluated.
 pub(crate) fn is_dense(samples: &[Sample<'_>], episode: &Episode, stable_for: Duration) -> bool {
-    let inside = count_between(samples, episode.effective, episode.horizon);
-    let windows = episode.horizon.since(episode.effective).as_secs_f64() / stable_for.as_secs_f64();
+    let inside = count_between(samples, episode.counted_from(), episode.horizon);
+    let windows = episode.horizon.since(episode.counted_from()).as_secs_f64() / stable_for.as_secs_f64();
     count(inside) >= count(OPERATIONS_MIN) * windows.max(1.0)
 }
 
@@ -200,9 +185,7 @@ fn raise_upper_limits(row: &mut Row, worst: &Row) {
             &mut row.time_to_recover_after_heal_ms,
             worst.time_to_recover_after_heal_ms,
         ),
-        (&mut row.time_to_full_recovery_ms, worst.time_to_full_recovery_ms),
         (&mut row.downtime_ms, worst.downtime_ms),
-        (&mut row.relapses, worst.relapses),
         (&mut row.second_dip, worst.second_dip),
         (&mut row.lost_user_seconds, worst.lost_user_seconds),
     ] {
@@ -224,25 +207,52 @@ enum Blame {
 }
 
 impl RowBuilder<'_> {
-    /// Returns the episode's row. Its values blame the harness, and their upper limits blame the system. See [`Blame`].
-    pub(crate) fn row(&self, episode: &Episode, shared: &SharedMetrics, worst_gap: Measurement) -> Row {
-        let mut row = self.row_with(Blame::Harness, episode, shared, worst_gap);
-        if self.has_harness_lag(episode) || self.stalls_during(episode).next().is_some() {
-            let worst = self.row_with(Blame::System, episode, shared, worst_gap);
+    /// Returns the metrics that depend on outages. Their values blame the harness, and their upper limits blame the system. See
+    /// [`Blame`].
+    pub(crate) fn row(&self, episode: &Episode) -> Row {
+        let mut row = self.row_with(Blame::Harness, episode);
+        if self.has_doubt(episode) {
+            let worst = self.row_with(Blame::System, episode);
             raise_upper_limits(&mut row, &worst);
             row.time_to_impact_ms = self.impact_after_stall(episode, worst.time_to_impact_ms);
         }
-        row.time_to_first_success_ms = episode.up_to_recovery(row.time_to_first_success_ms, row.time_to_recover_ms);
-        row.bounds = [
-            ("lost_user_seconds", &row.lost_user_seconds),
-            ("goodput", &row.goodput),
-            ("amplification", &row.amplification),
-            ("second_dip", &row.second_dip),
-        ]
-        .into_iter()
-        .filter_map(|(name, measurement)| Some((name.to_owned(), measurement.bound()?)))
-        .collect();
         row
+    }
+
+    /// Returns whether it matters to the episode who is blamed.
+    fn has_doubt(&self, episode: &Episode) -> bool {
+        self.has_harness_lag(episode) || self.stalls_during(episode).next().is_some()
+    }
+
+    /// Returns the least and the largest number of outages that the episode may have.
+    pub(crate) fn count_outages(&self, episode: &Episode) -> (usize, usize) {
+        let slices = |blame| self.slices(blame, episode, self.outages.as_deref().unwrap_or_default());
+        let most = |slices: &[OutageSlice]| slices.iter().map(|it| 1 + self.hidden_pauses(it)).sum::<usize>();
+        let own = slices(Blame::Harness);
+        let worst = if self.has_doubt(episode) {
+            most(&slices(Blame::System))
+        } else {
+            0
+        };
+        (
+            own.iter().filter(|it| !it.is_harness_lag).count(),
+            most(&own).max(worst),
+        )
+    }
+
+    /// Returns the second dip of an episode that had recovered before this segment.
+    pub(crate) fn dip_throughout(&self, episode: &Episode) -> Measurement {
+        let window = WINDOW.min(self.history.stable_for());
+        let dip = |it| {
+            second_dip(
+                self.samples,
+                &it,
+                window,
+                episode.segment_start.minus(window),
+                episode.horizon,
+            )
+        };
+        self.baseline.map_or(Measurement::Unresolved, dip)
     }
 
     /// Returns whether an outage during the episode has an operation that the harness's lag may have made bad.
@@ -256,7 +266,7 @@ impl RowBuilder<'_> {
 
     /// Returns the stalls during the episode that count as a possible outage, clipped to start at its effect.
     fn stalls_during(&self, episode: &Episode) -> impl Iterator<Item = Range<Nanos>> {
-        let stalls = &self.stalls.as_outages;
+        let stalls = &self.stalls;
         let later = &stalls[stalls.partition_point(|it| it.end <= episode.effective)..];
         let during = later.iter().take_while(|it| it.start < episode.horizon);
         during.map(|it| it.start.max(episode.effective)..it.end)
@@ -267,7 +277,7 @@ impl RowBuilder<'_> {
         self.between(outage.from, outage.end(Nanos(u64::MAX)))
     }
 
-    fn row_with(&self, blame: Blame, episode: &Episode, shared: &SharedMetrics, worst_gap: Measurement) -> Row {
+    fn row_with(&self, blame: Blame, episode: &Episode) -> Row {
         let slices = self
             .outages
             .as_ref()
@@ -282,21 +292,18 @@ impl RowBuilder<'_> {
             _ => Measurement::Unresolved,
         };
         let first_ok = self.first_ok(blame, episode, slices.as_deref().unwrap_or_default(), &impact);
-        let first_ok_after_heal = self.first_ok_after_heal(episode, heal, &impact);
-        let mut row = Row {
+
+        Row {
             fault: episode.fault.clone(),
             system: self.system.name.clone(),
             class: self.class.name(),
             group: self.group.to_owned(),
             heals: episode.heals,
             time_to_impact_ms: impact,
-            detect_ms: shared.detect,
-            failover_ms: shared.failover,
+
             time_to_first_success_ms: from_effect(self.with_starved(episode, episode.effective, first_ok)),
             time_to_recover_ms: steady(episode.effective),
-            time_to_first_success_after_heal_ms: from_heal(heal.map_or(first_ok_after_heal, |healed| {
-                self.with_starved(episode, healed, first_ok_after_heal)
-            })),
+            time_to_first_success_after_heal_ms: self.first_success_after_heal(episode, impact != Measurement::None),
             time_to_recover_after_heal_ms: match heal {
                 Some(healed) => steady(healed),
                 None if !resolved => Measurement::Unresolved,
@@ -304,45 +311,16 @@ impl RowBuilder<'_> {
                 None => Measurement::None,
             },
             drained_after_heal_ms: from_heal(self.drained(episode)),
-            sessions_back_after_heal_ms: from_heal(shared.sessions_back),
-            replica_catch_up_ms: from_heal(shared.replica_catch_up),
-            time_to_full_recovery_ms: Measurement::None,
-            all_clear_after_heal_ms: shared.all_clear,
-            worst_gap_ms: worst_gap.longer(self.series.longest(episode)),
             downtime_ms: self.downtime(episode, slices.as_deref(), resolved),
-            relapses: match (&slices, resolved) {
-                (Some(slices), true) => {
-                    let proven = slices.iter().filter(|it| !it.is_harness_lag).count();
-                    let possible = slices.iter().map(|it| 1 + self.hidden_pauses(it)).sum();
-                    let [least, most] = [proven, possible].map(|it| count(it.saturating_sub(1)));
-                    Measurement::count(least).including(most)
-                }
-                _ => Measurement::Unresolved,
-            },
             second_dip: self.second_dip(episode, slices.as_deref(), resolved),
             lost_user_seconds: self.lost(episode, slices.as_deref(), resolved),
-            goodput: goodput(self.history, episode, &self.index, self.baseline),
-            amplification: amplification(self.class, self.samples, episode),
-            bound_ms: 0.0,
-            bounds_ms: BTreeMap::new(),
-            intervals_ms: BTreeMap::new(),
-            bounds: BTreeMap::new(),
             time_to_recover_at_ms: self.steady_at(blame, episode),
-            client_gap_ms: client_gaps(episode, &self.index, self.context.harness_lag),
-        };
-        // Only deliveries have a backlog, so full recovery is reported for that class.
-        if self.class == Class::Deliver {
-            row.time_to_full_recovery_ms = full_recovery([
-                row.time_to_recover_after_heal_ms,
-                row.sessions_back_after_heal_ms,
-                row.drained_after_heal_ms,
-            ]);
+            ..Row::default()
         }
-        row
     }
 
     /// Returns whether the episode has enough operations to be evaluated.
-    fn resolved(&self, episode: &Episode) -> bool {
+    pub(crate) fn resolved(&self, episode: &Episode) -> bool {
         let last_outage = self.outages.as_deref().and_then(<[_]>::last);
         let is_unexplained = |at: &Nanos| {
             (episode.effective..episode.horizon).contains(at)
@@ -510,10 +488,8 @@ impl RowBuilder<'_> {
     /// Returns zero, bounded by the longest interval after `origin` in which nothing was sent to a `relevant` shard, other than
     /// tolerated failures: an outage could have hidden there. `None` without a fault or without such traffic.
     fn zero_impact(&self, episode: &Episode, origin: Nanos, relevant: impl Fn(&Name) -> bool) -> Measurement {
-        let traffic = self
-            .between(origin, episode.horizon)
-            .iter()
-            .filter(|s| relevant(s.shard));
+        let from = origin.max(episode.segment_start);
+        let traffic = self.between(from, episode.horizon).iter().filter(|s| relevant(s.shard));
         let mut sent: Vec<Nanos> = traffic
             .clone()
             .filter(|s| s.ok || self.is_in_outage(s))
@@ -527,7 +503,7 @@ impl RowBuilder<'_> {
         {
             return Measurement::None;
         }
-        sent.extend([origin, episode.healed.unwrap_or(episode.horizon).min(episode.horizon)]);
+        sent.extend([from, episode.until_heal().1]);
         sort_nearly_sorted(&mut sent, |it| *it);
         let mut longest = Duration::ZERO;
         for pair in sent.windows(2) {
@@ -735,8 +711,8 @@ impl RowBuilder<'_> {
                 };
                 if !dwarfs(longest, Duration::ZERO) {
                     // A stall of the harness may have delayed its start, or the end of the first interruption.
-                    let lag = it.first.lag.max(self.context.harness_lag.known_lag_at(it.from));
-                    let first = longest.saturating_sub(self.context.harness_lag.known_lag_at(origin.plus(longest)));
+                    let lag = it.first.lag.max(self.harness_lag.known_lag_at(it.from));
+                    let first = longest.saturating_sub(self.harness_lag.known_lag_at(origin.plus(longest)));
                     if begin.minus(lag) <= origin.plus(waited) || dwarfs(first, lag) {
                         time = time.up_to(end);
                     }
@@ -752,12 +728,21 @@ impl RowBuilder<'_> {
         time
     }
 
-    fn first_ok_after_heal(&self, episode: &Episode, clock: Option<Nanos>, impact: &Measurement) -> Measurement {
-        if !episode.heals {
-            return Measurement::None;
-        }
-        let Some(healed) = clock else { return Measurement::Never };
-        if *impact == Measurement::None {
+    /// Returns the time from the heal to the first success. It is zero if the fault had no impact.
+    pub(crate) fn first_success_after_heal(&self, episode: &Episode, has_impact: bool) -> Measurement {
+        let Some(healed) = episode.heal() else {
+            return if episode.heals {
+                Measurement::Never
+            } else {
+                Measurement::None
+            };
+        };
+        let time = self.with_starved(episode, healed, self.first_ok_after_heal(episode, healed, has_impact));
+        episode.widen(Some(healed), time)
+    }
+
+    fn first_ok_after_heal(&self, episode: &Episode, healed: Nanos, has_impact: bool) -> Measurement {
+        if !has_impact {
             return self.zero_impact(episode, healed, |shard| affects(episode, shard));
         }
         if let Some(ok) = self.successes_from(episode, healed).next() {
@@ -798,12 +783,12 @@ impl RowBuilder<'_> {
         if self.class != Class::Deliver {
             return Measurement::None;
         }
-        drained(self.context, episode, self.members, self.backlog)
+        drained(self.harness_lag, episode, &self.index, self.backlog)
     }
 
     /// Returns how much downtime the episode may have outside its outages, in small interruptions and short stalls.
-    fn unseen_downtime(&self, episode: &Episode) -> Duration {
-        let all = self.tolerated.iter().chain(&self.stalls.short);
+    pub(crate) fn unseen_downtime(&self, episode: &Episode) -> Duration {
+        let all = self.unseen.iter();
         let during = all.filter(|(at, _)| (episode.effective..episode.horizon).contains(at));
         during.map(|(_, length)| *length).sum()
     }
@@ -815,7 +800,7 @@ impl RowBuilder<'_> {
         let tolerated = millis(self.unseen_downtime(episode));
         if slices.is_empty() {
             let unseen = self.zero_impact(episode, episode.effective, |_| true).high();
-            let unseen = unseen.unwrap_or_else(|| Nanos(self.spacing_at(episode.effective)).as_millis_f64());
+            let unseen = unseen.unwrap_or_else(|| Nanos(self.spacing_at(episode.counted_from())).as_millis_f64());
             return Measurement::interval(0.0, 0.0, unseen.max(tolerated));
         }
         // The upper limit counts each instant once, however wide the bounds of adjacent outages are.
@@ -886,8 +871,8 @@ impl RowBuilder<'_> {
                 }
             })
             .collect();
-        let lost = lost(&stretches, self.users);
-        let unseen = self.unseen_downtime(episode).as_secs_f64() * count(self.users);
+        let lost = lost(&stretches, self.totals.users);
+        let unseen = self.unseen_downtime(episode).as_secs_f64() * count(self.totals.users);
         lost.high().map_or(lost, |high| lost.including(high + unseen))
     }
 
@@ -897,7 +882,7 @@ impl RowBuilder<'_> {
         let stable_for = self.history.stable_for();
         let window = count_between(self.samples, episode.effective, episode.effective.plus(stable_for));
         let time_at = |ratio: f64, found: &[(Outage, Option<Nanos>)]| {
-            if count(window) + 0.5 < 1.0 / (1.0 - ratio) {
+            if episode.effective >= episode.segment_start && count(window) + 0.5 < 1.0 / (1.0 - ratio) {
                 return Measurement::Unresolved;
             }
             self.steady(episode, &self.slices(blame, episode, found), episode.effective)

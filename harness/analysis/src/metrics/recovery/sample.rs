@@ -23,6 +23,9 @@ pub(crate) const NEIGHBOURHOOD: usize = 100;
 /// A shard that gets no operation for this many of its usual intervals is idle.
 pub(crate) const IDLE_SPACINGS: u32 = 20;
 
+/// When a stored sample completes whose message never arrived. The end of the history is not known yet.
+const NEVER: Nanos = Nanos(u64::MAX);
+
 /// An `Option<Nanos>` of half the size.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct OptionalTime(Nanos);
@@ -101,12 +104,12 @@ impl<N: Copy> SampleOf<N> {
 }
 
 impl StoredSample {
-    /// Looks up the sample's names.
-    pub(crate) fn resolve<'a>(&self, system: &'a SystemView) -> Sample<'a> {
+    /// Looks up the sample's names. If it never completed, it ends at `ended`.
+    pub(crate) fn resolve<'a>(&self, system: &'a SystemView, ended: Nanos) -> Sample<'a> {
         Sample {
             intended: self.intended,
             sent: self.sent,
-            done: self.done,
+            done: if self.done == NEVER { ended } else { self.done },
             ok: self.ok,
             session: self.session,
             shard: system.name(self.shard),
@@ -145,13 +148,9 @@ impl StoredSample {
 
     /// Returns the sample of a delivery. Its `lag` is only that of sending the message. An undelivered message fails at the
     /// end of the history if it was due, and otherwise when its send ended.
-    pub(crate) fn of_delivery(history: &History, delivery: &Delivery<'_>) -> Self {
+    pub(crate) fn of_delivery(delivery: &Delivery<'_>) -> Self {
         let item = &delivery.item;
-        let given_up = if delivery.is_due() {
-            history.ended
-        } else {
-            item.finished
-        };
+        let given_up = if delivery.is_due() { NEVER } else { item.finished };
         Self {
             intended: item.intended,
             sent: item.intended,
@@ -254,12 +253,7 @@ pub(crate) struct Sampler {
 
 impl Sampler {
     /// Returns the samples that are complete after `input`. Those of each class are in the order of `intended`.
-    pub(crate) fn observe(
-        &mut self,
-        history: &History,
-        system: &SystemView,
-        input: &Input<'_>,
-    ) -> &[(Class, StoredSample)] {
+    pub(crate) fn observe(&mut self, system: &SystemView, input: &Input<'_>) -> &[(Class, StoredSample)] {
         self.ready.clear();
         self.harness_lag.add_delays(system);
         match input {
@@ -275,7 +269,7 @@ impl Sampler {
                 self.release(self.harness_lag.known_until());
             }
             Input::Deliveries(deliveries) => {
-                let sample = |it| StoredSample::of_delivery(history, it).with_lag(&self.harness_lag, it.item.sent);
+                let sample = |it| StoredSample::of_delivery(it).with_lag(&self.harness_lag, it.item.sent);
                 self.ready
                     .extend(deliveries.iter().map(|it| (Class::Deliver, sample(it))));
             }
@@ -322,10 +316,10 @@ mod tests {
         // The held messages arrive a little after the ping is answered.
         events.extend([delay(0, 5000, 0), delay(5000, 5650, 650)]);
         let (mut sampler, mut samples) = (Sampler::default(), Vec::new());
-        crate::window::HistoryBuilder::fold(script.header(), events, &mut |history, system, inputs| {
+        crate::window::HistoryBuilder::fold(script.header(), events, &mut |_, system, inputs| {
             inputs
                 .iter()
-                .for_each(|it| samples.extend_from_slice(sampler.observe(history, system, it)));
+                .for_each(|it| samples.extend_from_slice(sampler.observe(system, it)));
         });
         let mut deliveries = samples
             .iter()

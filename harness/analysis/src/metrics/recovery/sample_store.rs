@@ -17,15 +17,32 @@ pub(crate) struct SampleStore {
     chunks: Vec<Packed<COLUMNS>>,
     /// The samples after the last full chunk.
     unpacked: Vec<[u64; COLUMNS]>,
+    /// Samples that were scheduled before this time are not stored.
+    from: Nanos,
 }
 
 impl SampleStore {
     pub(crate) fn push(&mut self, sample: StoredSample) {
-        self.unpacked.push(encode(&sample));
+        self.unpacked
+            .extend((sample.intended >= self.from).then(|| encode(&sample)));
         if self.unpacked.len() == CHUNK {
             self.chunks.push(Packed::new(&self.unpacked));
             self.unpacked.clear();
         }
+    }
+
+    /// Returns a store that has only the samples from `from` on, and that takes no earlier ones.
+    pub(crate) fn starting_at(&self, from: Nanos) -> Self {
+        let mut store = Self {
+            from,
+            ..Self::default()
+        };
+        let with_rank = |(it, position): (StoredSample, u32)| StoredSample {
+            dropped: it.dropped + position,
+            ..it
+        };
+        store.extend(self.in_order().zip(0..).map(with_rank));
+        store
     }
 
     /// Returns the number of samples, including repetitions.

@@ -3,7 +3,7 @@
 //! During a stall nothing is sent, so an outage can go unseen. For example, after a stall from 5.0 s to 5.3 s, the
 //! operation that was scheduled for 5.0 s has a lag of 300 ms, and shows the state of the service at 5.3 s.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{ops::Range, time::Duration};
 
 use firedrill_core::base::Nanos;
 
@@ -15,7 +15,7 @@ pub(crate) struct Stalls {
     /// The stalls that count as a possible outage, in order: those longer than [`BLIP_MAX`], and all just after a fault's
     /// effect.
     pub(crate) as_outages: Vec<Range<Nanos>>,
-    /// The start and length of the longest other stall after each fault. It adds to the upper limit of the downtime.
+    /// The start and length of each other stall.
     pub(crate) short: Vec<(Nanos, Duration)>,
 }
 
@@ -28,7 +28,7 @@ impl Stalls {
         is_in_outage: impl Fn(Nanos) -> bool,
     ) -> Self {
         let (normal, mut as_outages) = (baseline.normal_latency(), Vec::<Range<Nanos>>::new());
-        let mut short = BTreeMap::<usize, (Nanos, Duration)>::new();
+        let mut short = Vec::new();
         for pair in samples.windows(2).filter(|pair| pair[1].lag > normal) {
             let (previous, late) = (&pair[0], &pair[1]);
             let earliest = late.intended.minus(BLIP_MAX);
@@ -41,13 +41,9 @@ impl Stalls {
                     _ => as_outages.push(stall),
                 }
             } else if as_outages.last().is_none_or(|it| it.end <= late.intended) && !is_in_outage(late.intended) {
-                let longest = short.entry(faults).or_default();
-                *longest = std::cmp::max_by_key(*longest, (late.intended, late.lag), |it| it.1);
+                short.push((late.intended, late.lag));
             }
         }
-        Self {
-            as_outages,
-            short: short.into_values().collect(),
-        }
+        Self { as_outages, short }
     }
 }

@@ -642,8 +642,7 @@ mod tests {
             to_bound: 0,
         };
         let series = Series::of(&samples, &Totals::default(), &BASELINE);
-        let tolerated =
-            crate::metrics::recovery::row_builder::tolerated(&samples, &BASELINE, &series, &[outage], &[at(1000)]);
+        let tolerated = crate::metrics::recovery::row_builder::tolerated(&samples, &BASELINE, &series, &[outage]);
         assert_eq!(tolerated, [(at(5000), Duration::from_millis(100))]);
     }
 

@@ -74,6 +74,7 @@ pub(crate) fn episode(effective_ms: u64, healed_ms: Option<u64>, horizon_ms: u64
         fault: "1-kill".to_owned(),
         effective: at(effective_ms),
         watched_from: at(effective_ms),
+        segment_start: Nanos(0),
         healed: healed_ms.map(at),
         heals: true,
         horizon: at(horizon_ms),

@@ -17,7 +17,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{LookupMap, Nanos},
+    base::{LookupMap, LookupSet, Nanos},
     history::p99_max,
 };
 
@@ -52,10 +52,6 @@ pub(crate) struct Run {
     pub(crate) wait: Duration,
     /// The longest time between two successes, if they came in the order scheduled.
     pub(crate) gap: Duration,
-    /// The harness's longest lag.
-    pub(crate) lag: Duration,
-    /// The longest latency.
-    pub(crate) latency: Duration,
 }
 
 impl Run {
@@ -95,6 +91,8 @@ pub(crate) struct ShardTotals<N> {
 pub(crate) struct Totals<'a> {
     /// The number of distinct scheduled times.
     pub(crate) operations: Option<usize>,
+    /// The number of sessions that sent anything but probes.
+    pub(crate) users: usize,
     pub(crate) shards: Vec<ShardTotals<&'a Name>>,
     /// The number of samples in each series, and the time from its first to its last.
     pub(crate) series: LookupMap<Key<&'a Name>, (usize, Duration)>,
@@ -242,7 +240,7 @@ impl Shard {
         if !is_kept || self.open.is_some() {
             let run = self.open.get_or_insert_with(|| Run { from, ..Run::default() });
             run.to = sample.intended;
-            (run.lag, run.latency) = (run.lag.max(sample.lag), run.latency.max(sample.latency()));
+
             run.spacing = run.spacing.max(sample.intended.since(from) + sample.lag);
             run.wait = run.wait.max(sample.done.since(from));
             run.gap = run.gap.max(sample.done.since(self.served.max(from)));
@@ -311,6 +309,8 @@ pub(crate) struct Thinner {
     shard_of: LookupMap<u32, usize>,
     route_of: LookupMap<(u64, u64), usize>,
     client_of: LookupMap<(u64, usize), usize>,
+    /// The sessions that sent anything but probes.
+    users: LookupSet<u64>,
     /// The later times that matter for abnormal samples, with their route and client.
     upcoming: BinaryHeap<Reverse<(Nanos, usize, usize)>>,
 }
@@ -382,7 +382,9 @@ impl Thinner {
         self.latest[client.slot] = *sample;
         let is_slower = |it: &StoredSample| sample.latency() > it.latency();
         if !sample.probe && client.slowest.as_ref().is_none_or(is_slower) {
-            client.slowest = Some(*sample);
+            if client.slowest.replace(*sample).is_none() {
+                self.users.insert(sample.session);
+            }
         }
         shard.add(sample, is_kept, &mut self.kept);
     }
@@ -452,6 +454,15 @@ impl Thinner {
         (route, client)
     }
 
+    /// Drops the samples that were scheduled before `from`. `finished` must come from a copy of this thinner; its other
+    /// samples stay.
+    pub(crate) fn drop_before(&mut self, from: Nanos, finished: &Thinned) {
+        self.kept = finished.samples.starting_at(from);
+        for shard in &mut self.shards {
+            shard.totals.runs.retain(|run| run.to >= from);
+        }
+    }
+
     pub(crate) fn finish(mut self) -> Thinned {
         self.edges = vec![Nanos(0)];
         self.advance(Nanos(u64::MAX));
@@ -463,6 +474,7 @@ impl Thinner {
         Thinned {
             samples: self.kept,
             operations: self.operations,
+            users: self.users.len(),
             shards: self.shards.into_iter().map(|it| it.totals).collect(),
             series: series.map(|(key, index)| (key, total(&self.tracks[index]))).collect(),
         }
@@ -473,6 +485,7 @@ impl Thinner {
 pub(crate) struct Thinned {
     pub(crate) samples: SampleStore,
     operations: usize,
+    users: usize,
     shards: Vec<ShardTotals<u32>>,
     series: Vec<(Key<u32>, (usize, Duration))>,
 }
@@ -491,13 +504,14 @@ impl Thinned {
         Self {
             operations: samples.chunk_by(|a, b| a.intended == b.intended).count(),
             samples: store,
+            users: LookupSet::from_iter(samples.iter().filter(|it| !it.probe).map(|it| it.session)).len(),
             shards: Vec::new(),
             series: Vec::new(),
         }
     }
 
-    /// Looks up all names.
-    pub(crate) fn resolve<'a>(&self, system: &'a SystemView) -> (Vec<Sample<'a>>, Totals<'a>) {
+    /// Looks up all names. An operation that never completed then ends at `ended`.
+    pub(crate) fn resolve<'a>(&self, system: &'a SystemView, ended: Nanos) -> (Vec<Sample<'a>>, Totals<'a>) {
         let shards = self.shards.iter().map(|it| ShardTotals {
             name: system.name(it.name),
             operations: it.operations,
@@ -505,6 +519,7 @@ impl Thinned {
         });
         let totals = Totals {
             operations: Some(self.operations),
+            users: self.users,
             shards: shards.collect(),
             series: self
                 .series
@@ -512,7 +527,10 @@ impl Thinned {
                 .map(|(key, total)| (key.resolve(system), *total))
                 .collect(),
         };
-        (self.samples.in_order().map(|it| it.resolve(system)).collect(), totals)
+        (
+            self.samples.in_order().map(|it| it.resolve(system, ended)).collect(),
+            totals,
+        )
     }
 }
 

@@ -204,9 +204,10 @@ pub(super) fn logins(system: &SystemView) -> Vec<Login<'_>> {
     let has_logins = system
         .attempt_counts()
         .any(|(it, _)| it.class == Class::LogIn && it.node.is_some());
-    let logins = system
-        .attempts()
-        .take_while(|_| has_logins)
+    let logins = has_logins
+        .then(|| system.attempts())
+        .into_iter()
+        .flatten()
         .filter(|it| it.class == Class::LogIn);
     let mut logins = Vec::from_iter(logins.filter_map(|it| Some((it.session, it.sent, it.labels.node.as_deref()?))));
     logins.sort_unstable();

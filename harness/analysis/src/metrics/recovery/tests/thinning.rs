@@ -61,17 +61,13 @@ fn compare(recorded: &Recorded) -> SystemRecovery {
     let (system, samples) = (&history.systems["main"], metrics.samples.get_mut("main").unwrap());
     let thinned = analyze(&history, system, samples, Duration::ZERO);
     let (mut sampler, mut all) = (Sampler::default(), Vec::new());
-    HistoryBuilder::fold(
-        recorded.0.clone(),
-        recorded.1.clone(),
-        &mut |history, system, inputs| {
-            inputs
-                .iter()
-                .for_each(|it| all.extend_from_slice(sampler.observe(history, system, it)));
-        },
-    );
+    HistoryBuilder::fold(recorded.0.clone(), recorded.1.clone(), &mut |_, system, inputs| {
+        inputs
+            .iter()
+            .for_each(|it| all.extend_from_slice(sampler.observe(system, it)));
+    });
     all.retain(|(_, it)| load_window(&history).contains(&it.intended));
-    for collected in &mut samples.collected {
+    for collected in &mut samples.segments {
         let members = Members::of(system, &collected.group);
         let own = all
             .iter()
@@ -90,7 +86,18 @@ fn compare(recorded: &Recorded) -> SystemRecovery {
         for name in TIMES {
             let [ours, theirs] = [thinned, exact].map(|row| row.metric(name).unwrap());
             let outages = 1.0 + exact.relapses.value().unwrap_or(0.0);
-            assert_agrees(ours, theirs, 100.0 * outages, &what(name));
+            let covered = match *theirs {
+                // A gap among dropped samples is bounded by the operations around it, so it needs no margin for their latency.
+                Measurement::Value { value, below, .. } if name == "worst_gap" && ours.low() == Some(0.0) => {
+                    Measurement::Value {
+                        value,
+                        below,
+                        above: 0.0,
+                    }
+                }
+                other => other,
+            };
+            assert_agrees(ours, &covered, 100.0 * outages, &what(name));
             if theirs.value() > Some(50.0) {
                 assert_within_bound(theirs, ours.value().unwrap(), &what(name));
             }
@@ -118,7 +125,7 @@ fn compare(recorded: &Recorded) -> SystemRecovery {
 /// Returns the share of the deliveries that thinning keeps.
 fn kept_share(recorded: &Recorded) -> f64 {
     let (history, metrics) = measure(recorded.0.clone(), recorded.1.clone());
-    let mut collected = metrics.samples["main"].collected.iter();
+    let mut collected = metrics.samples["main"].segments.iter();
     let all = collected.find(|it| it.class == Class::Deliver && it.group == ALL_CLIENTS);
     all.unwrap().thinned.samples.in_order().len() as f64 / history.systems["main"].deliveries().count() as f64
 }

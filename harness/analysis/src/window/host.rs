@@ -1,0 +1,60 @@
+//! Finds the signs of an overloaded host in its samples, and keeps consecutive samples without any as one.
+//!
+//! For example, an hour on an idle host is one sample for each phase of the run.
+
+use firedrill_core::{
+    base::{Nanos, millis},
+    history::HostSample,
+};
+
+/// The share of the processors that other programs must use. One busy processor of two usually leaves enough.
+const OTHERS_MIN: f64 = 0.65;
+/// That share if the rest is not enough, so that a thread of the run waits most of the time.
+const OTHERS_MIN_IF_WAITING: f64 = 0.25;
+const PRESSURE_MIN: f64 = 0.25;
+const STEAL_MIN: f64 = 0.2;
+const DISK_LATENCY_MS_MIN: f64 = 100.0;
+
+pub(crate) fn length_ms(sample: &HostSample) -> f64 {
+    millis(sample.at.since(sample.from))
+}
+
+/// Returns the delay from other programs' use of the processors, if they wanted most and tasks had to wait.
+pub(crate) fn cpu_delay_ms(sample: &HostSample) -> Option<f64> {
+    let pressure = sample
+        .cpu_pressure
+        .or(sample.run_queue_ms.map(|it| it / length_ms(sample)))?;
+    // The scheduler shares the processors among sessions, so many busy threads may get no more than one does.
+    let is_crowded = sample.other_threads > Some(sample.processors);
+    let is_waiting = sample.run_queue_ms > Some(length_ms(sample) / 2.0);
+    let share = if is_waiting { OTHERS_MIN_IF_WAITING } else { OTHERS_MIN };
+    let is_busy = is_crowded || sample.other_processors? >= f64::from(sample.processors) * share;
+    (is_busy && pressure >= PRESSURE_MIN).then(|| sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)))
+}
+
+/// Returns the share of the time that the hypervisor took, if it is large.
+pub(crate) fn steal(sample: &HostSample) -> Option<f64> {
+    Some(sample.steal).filter(|steal| *steal >= STEAL_MIN)
+}
+
+/// Returns the disk's latency, if it is high.
+pub(crate) fn slow_disk_ms(sample: &HostSample) -> Option<f64> {
+    sample.disk_latency_ms.filter(|ms| *ms >= DISK_LATENCY_MS_MIN)
+}
+
+/// Adds `next` to `samples`. The current phase began at `phase_start`.
+pub(super) fn add_sample(samples: &mut Vec<HostSample>, next: &HostSample, phase_start: Nanos) {
+    let is_calm = |it: &HostSample| cpu_delay_ms(it).or(steal(it)).or(slow_disk_ms(it)).is_none();
+    match samples.last_mut() {
+        Some(last) if last.at == next.from && last.from >= phase_start && is_calm(last) && is_calm(next) => {
+            *last = HostSample {
+                from: last.from,
+                at: next.at,
+                processors: last.processors,
+                own_disk_bytes: last.own_disk_bytes + next.own_disk_bytes,
+                ..HostSample::default()
+            };
+        }
+        _ => samples.push(next.clone()),
+    }
+}
