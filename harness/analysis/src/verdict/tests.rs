@@ -16,6 +16,8 @@ use rand_chacha::ChaCha8Rng;
 use super::{Analyzer, RunAnalysis};
 use crate::window::{HistoryBuilder, node_results};
 
+mod long_runs;
+
 const fn at(ms: u64) -> Nanos {
     Nanos::from_millis(ms)
 }
