@@ -14,7 +14,7 @@ use firedrill_core::{
     base::{Nanos, RngStreams, RunClock, lock},
     history::{
         Class, ErrorCode, Event, HarnessEvent, HarnessKind, Header, Operation, Outcome, Recorder, Subject, TraceIds,
-        Trigger, is_application_error,
+        is_application_error,
     },
 };
 use tokio::sync::watch;
@@ -23,10 +23,9 @@ use crate::{
     balancer::Route,
     client::{AttemptResult, CallFailure},
     control::WorkloadControl,
-    meter::Meter,
     retry::{RetryBudget, back_off},
     spec::{LoadSpec, RetrySpec},
-    stats::WorkloadStats,
+    stats::{Unfinished, WorkloadStats},
     trace_context::{ATTEMPT, Sampler},
     user_tracker::UserTracker,
 };
@@ -109,7 +108,7 @@ pub struct Engine {
     pub clock: RunClock,
     /// The run's seeded random streams.
     pub streams: RngStreams,
-    meter: Arc<Mutex<Meter>>,
+    unfinished: Arc<Mutex<Unfinished>>,
     /// Receives the faults that act on the load and its clients.
     pub control: Arc<WorkloadControl>,
     tracker: OnceLock<Arc<dyn UserTracker>>,
@@ -134,16 +133,16 @@ impl Drop for InFlightGuard {
     }
 }
 
-/// Counts one operation as open in the meter until dropped, including on cancellation.
-struct MeterGuard<'a> {
+/// Counts one operation as unfinished until dropped, including on cancellation.
+struct UnfinishedGuard<'a> {
     engine: &'a Engine,
     class: Class,
     intended: Nanos,
 }
 
-impl<'a> MeterGuard<'a> {
+impl<'a> UnfinishedGuard<'a> {
     fn open(engine: &'a Engine, intent: &Intent) -> Self {
-        engine.meter().opened(intent.class, intent.intended);
+        engine.unfinished().open(intent.class, intent.intended);
         Self {
             engine,
             class: intent.class,
@@ -152,9 +151,9 @@ impl<'a> MeterGuard<'a> {
     }
 }
 
-impl Drop for MeterGuard<'_> {
+impl Drop for UnfinishedGuard<'_> {
     fn drop(&mut self) {
-        self.engine.meter().closed(self.class, self.intended);
+        self.engine.unfinished().close(self.class, self.intended);
     }
 }
 
@@ -168,7 +167,7 @@ impl Engine {
             recorder,
             clock,
             streams,
-            meter: Arc::default(),
+            unfinished: Arc::default(),
             control: Arc::default(),
             tracker: OnceLock::new(),
             next_id: AtomicU64::new((u64::from(number) << 48) + 1),
@@ -191,12 +190,7 @@ impl Engine {
 
     /// Returns a handle to the live statistics.
     pub fn stats(&self) -> WorkloadStats {
-        WorkloadStats::new(Arc::clone(&self.meter), self.clock)
-    }
-
-    /// Counts a delivery in the live statistics. `intended` is when its message was scheduled to be sent.
-    pub fn count_delivery(&self, outcome: Outcome, intended: Nanos, at: Nanos) {
-        self.meter().ended(Class::Deliver, outcome, intended, at);
+        WorkloadStats::new(&self.system, Arc::clone(&self.unfinished), self.clock)
     }
 
     /// Reports the users' operations to `tracker` from now on. Only the first call has an effect.
@@ -204,8 +198,8 @@ impl Engine {
         self.tracker.get_or_init(|| tracker);
     }
 
-    pub(crate) fn meter(&self) -> MutexGuard<'_, Meter> {
-        lock(&self.meter)
+    pub(crate) fn unfinished(&self) -> MutexGuard<'_, Unfinished> {
+        lock(&self.unfinished)
     }
 
     /// Admits a scheduled operation. Records it as shed instead if `max` are in flight, or if the generator is
@@ -223,7 +217,7 @@ impl Engine {
         let now = self.clock.now();
         let mut operation = self.operation(intent, 1, now);
         (operation.outcome, operation.error, operation.last) = (Outcome::Shed, Some(code.to_string()), true);
-        self.meter().ended(intent.class, Outcome::Shed, intent.intended, now);
+
         self.recorder.record(Event::Op(operation));
         None
     }
@@ -285,7 +279,7 @@ impl Engine {
         if let Some(budget) = &policy.budget {
             lock(budget).earn();
         }
-        let _open = MeterGuard::open(self, intent);
+        let _open = UnfinishedGuard::open(self, intent);
         let tracker = self.tracker_of(intent);
         if let Some(tracker) = tracker {
             Arc::clone(tracker).started(intent.session, intent.intended, self.clock);
@@ -296,9 +290,6 @@ impl Engine {
             let mut operation = self.operation(intent, attempt, self.clock.now());
             let mut context = self.trace_ids.operation(intent.id, attempt.into());
             (operation.traced, context.sampled) = (traced, traced);
-            if attempt == 1 && !Self::is_setup(intent) {
-                self.meter().lagged(operation.sent.since(intent.intended));
-            }
             lock(&self.open).insert((intent.id, attempt), operation);
             let answer = tokio::time::timeout(policy.timeout, ATTEMPT.scope(context, async { call().await }));
             let timed_out = |_| AttemptResult::failed(CallFailure::unknown(route.take_timeout_reason()));
@@ -327,11 +318,6 @@ impl Engine {
             }
             attempt += 1;
         }
-    }
-
-    /// Returns whether the operation prepares or connects a client, and so follows no schedule.
-    fn is_setup(intent: &Intent) -> bool {
-        !intent.class.is_load(intent.session) && intent.class.info().trigger != Trigger::Check
     }
 
     /// Returns the tracker, if there is one and a user waits for this operation.
@@ -380,15 +366,6 @@ impl Engine {
                 operation.outcome = failure.outcome();
                 operation.error = Some(failure.reason.clone());
             }
-        }
-        if last {
-            let mut meter = self.meter();
-            // A refusal by an application rule counts as served.
-            let outcome = match operation.outcome {
-                Outcome::Failed if is_application_error(operation.error.as_deref()) => Outcome::Ok,
-                outcome => outcome,
-            };
-            meter.ended(operation.class, outcome, operation.intended, operation.done);
         }
         self.recorder.record(Event::Op(operation));
     }
@@ -524,7 +501,7 @@ mod tests {
     async fn hanging_operation_counts_until_cancelled() {
         let (engine, intent, policy) = engine();
         let clock = engine.clock;
-        let success = || engine.stats().progress().classes[&Class::Request].success;
+        let success = || engine.stats().progress().classes.get(&Class::Request)?.success;
         tokio::select! {
             biased;
             _ = engine.perform(&intent, &policy, std::future::pending::<AttemptResult<()>>) => unreachable!(),

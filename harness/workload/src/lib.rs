@@ -22,7 +22,7 @@ mod error;
 mod final_checks;
 pub mod items;
 pub mod messaging;
-mod meter;
+
 mod noop;
 mod overdue;
 mod pause;
@@ -166,6 +166,8 @@ pub struct ClassProgress {
     /// 99th percentile latency from the scheduled time, in milliseconds, over recent successes and operations in flight
     /// for over a second. `None` if there are none.
     pub p99_ms: Option<f64>,
-    /// Median latency over the same operations.
+    /// 99th percentile latency of the successes in the steady phase so far. `None` if there were none.
+    pub steady_p99_ms: Option<f64>,
+    /// Median latency over the same operations as `p99_ms`.
     pub p50_ms: Option<f64>,
 }

@@ -27,7 +27,7 @@ impl Workload for NoopWorkload {
     }
 
     fn stats(&self) -> WorkloadStats {
-        WorkloadStats::new(Arc::default(), self.0)
+        WorkloadStats::new("", Arc::default(), self.0)
     }
 
     fn control(&self) -> Arc<WorkloadControl> {

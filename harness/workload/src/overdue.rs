@@ -37,9 +37,10 @@ impl PendingDeliveries {
         self.items.remove(&item);
     }
 
-    /// Returns the item's scheduled time if this is its first delivery.
-    pub(crate) fn delivered(&mut self, item: u64, at: Nanos) -> Option<Nanos> {
-        let (log, intended) = self.items.remove(&item)?;
+    pub(crate) fn delivered(&mut self, item: u64, at: Nanos) {
+        let Some((log, intended)) = self.items.remove(&item) else {
+            return;
+        };
         if self.limit.is_some_and(|(_, limit)| at.since(intended) <= limit) {
             let on_time = self.on_time.entry(log).or_default();
             if on_time.len() == self.nodes.max(1) {
@@ -47,7 +48,6 @@ impl PendingDeliveries {
             }
             on_time.push_back(intended);
         }
-        Some(intended)
     }
 
     pub(crate) fn count(&self) -> u64 {

@@ -10,7 +10,7 @@ use firedrill_core::{
 use crate::{ClassProgress, Progress};
 
 /// The window that a workload's recent statistics cover.
-pub const WINDOW: Duration = crate::meter::RECENT;
+pub const WINDOW: Duration = firedrill_core::history::RECENT;
 
 /// A system's name and its workload's statistics.
 pub type SystemProgress = (String, Progress);
@@ -110,7 +110,7 @@ pub fn unsettled(
                     && it.system().is_none_or(|wanted| wanted == name)
             };
             let now = now.classes.get(class).and_then(|it| it.p99_ms);
-            let Some((limit, now)) = was.p99_ms.map(p99_max_ms).zip(now) else {
+            let Some((limit, now)) = was.steady_p99_ms.map(p99_max_ms).zip(now) else {
                 continue;
             };
             if now > limit && !conditions.iter().any(has_p99_condition) {
@@ -153,6 +153,7 @@ mod tests {
         let send = ClassProgress {
             success,
             p99_ms,
+            steady_p99_ms: p99_ms,
             recent: 300,
             ..ClassProgress::default()
         };

@@ -104,8 +104,7 @@ pub(crate) async fn measure(
         outages.failed += outage.writes.iter().filter(|took| took.is_none()).count() as u64;
         outages.writes.extend(outage.writes.into_iter().flatten());
     }
-    outages.resolution =
-        Duration::from_secs(1) / pace.per_s + Duration::from_secs_f64(workload.progress().lag_p99_ms / 1e3);
+    outages.resolution = Duration::from_secs(1) / pace.per_s + probes.lag_p99();
     workload.stop_sending().await;
     workload.shut_down().await;
     rig.tear_down().await?;

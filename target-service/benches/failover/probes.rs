@@ -30,6 +30,8 @@ pub(crate) struct Probes {
     retried: bool,
     next: usize,
     completed: Vec<Probe>,
+    /// How late each write without a retry was sent.
+    lags: Vec<Duration>,
 }
 
 impl Probes {
@@ -39,6 +41,7 @@ impl Probes {
             retried,
             next: 0,
             completed: Vec::new(),
+            lags: Vec::new(),
         }
     }
 
@@ -53,6 +56,7 @@ impl Probes {
                     && op.probe != self.retried
                     && op.last
                 {
+                    self.lags.extend((op.attempt == 1).then(|| op.sent.since(op.intended)));
                     self.completed.push(Probe {
                         intended: op.intended,
                         sent: op.sent,
@@ -66,6 +70,12 @@ impl Probes {
                 return &self.completed;
             }
         }
+    }
+
+    /// Returns the 99th percentile of how late the writes were sent.
+    pub(crate) fn lag_p99(&mut self) -> Duration {
+        self.lags.sort_unstable();
+        self.lags.get(self.lags.len() * 99 / 100).copied().unwrap_or_default()
     }
 
     /// Discards writes that completed before `at`.

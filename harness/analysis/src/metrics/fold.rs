@@ -73,11 +73,11 @@ struct SystemFold {
 pub(crate) struct MetricsFold(BTreeMap<String, SystemFold>);
 
 /// Returns the entry of `system`, after adding it if it is new.
-fn entry<'a, T>(systems: &'a mut BTreeMap<String, T>, system: &SystemView, new: impl FnOnce() -> T) -> &'a mut T {
-    if !systems.contains_key(&system.name) {
-        systems.insert(system.name.clone(), new());
+pub(super) fn entry<'a, T>(systems: &'a mut BTreeMap<String, T>, system: &str, new: impl FnOnce() -> T) -> &'a mut T {
+    if !systems.contains_key(system) {
+        systems.insert(system.to_owned(), new());
     }
-    systems.get_mut(&system.name).expect("the entry was just added")
+    systems.get_mut(system).expect("the entry was just added")
 }
 
 impl MetricsFold {
@@ -86,7 +86,7 @@ impl MetricsFold {
         let [input @ (Input::Operations(_) | Input::Deliveries(_) | Input::End)] = inputs else {
             return;
         };
-        let fold = entry(&mut self.0, system, || SystemFold {
+        let fold = entry(&mut self.0, &system.name, || SystemFold {
             load: LoadTally::default(),
             series: SeriesBuilder::default(),
             service_levels: ServiceLevels::new(history.plan()),
@@ -146,7 +146,7 @@ pub(crate) struct RecoveryPreview {
 
 impl RecoveryPreview {
     pub(crate) fn observe(&mut self, history: &History, system: &SystemView, inputs: &[Input<'_>]) {
-        let fold = entry(&mut self.systems, system, || RecoveryFold {
+        let fold = entry(&mut self.systems, &system.name, || RecoveryFold {
             sampler: Sampler::default(),
             collectors: Collectors::default().of_all_clients(),
         });

@@ -9,6 +9,7 @@ pub(crate) mod load;
 pub mod losses;
 mod measurement;
 mod quantiles;
+pub(crate) mod recent;
 pub mod recovery;
 pub(crate) mod repeated;
 pub mod series;

@@ -10,13 +10,13 @@ use std::{convert::Infallible, ops::ControlFlow, path::Path};
 
 use firedrill_core::{
     base::Nanos,
-    history::{Event, FILE_NAME, Header, HistoryError, Reader, read_each},
+    history::{Event, FILE_NAME, Header, HistoryError, Reader, Snapshot, read_each},
 };
 
 use super::{cross_check::SuspectAnswers, decide::decide, run_analysis::RunAnalysis};
 use crate::{
     checks::{self, Checks, Violated},
-    metrics::{MetricsFold, recovery::Row},
+    metrics::{MetricsFold, recent::RecentLoad, recovery::Row},
     window::{History, HistoryBuilder, Input, SystemView},
 };
 
@@ -82,6 +82,8 @@ pub struct Analyzer {
     header: Header,
     pub(super) builder: HistoryBuilder,
     observers: Observers,
+    /// Only a run in progress has snapshots.
+    recent: Option<RecentLoad>,
 }
 
 impl Analyzer {
@@ -89,6 +91,15 @@ impl Analyzer {
     #[must_use]
     pub fn new(header: Header) -> Self {
         Self::with_window(header, HistoryBuilder::new)
+    }
+
+    /// Like [`Analyzer::new`], for a run in progress. Its caller must take a [`Analyzer::snapshot`] regularly.
+    #[must_use]
+    pub fn live(header: Header) -> Self {
+        Self {
+            recent: Some(RecentLoad::default()),
+            ..Self::new(header)
+        }
     }
 
     pub(super) fn with_window(header: Header, window: fn(Header) -> HistoryBuilder) -> Self {
@@ -105,6 +116,7 @@ impl Analyzer {
             },
             builder,
             header,
+            recent: None,
         }
     }
 
@@ -113,6 +125,15 @@ impl Analyzer {
         self.builder.add(event, &mut |history, system, inputs| {
             self.observers.observe(history, system, inputs)
         });
+        if let Some(recent) = &mut self.recent {
+            recent.observe(self.builder.history(), event);
+        }
+    }
+
+    /// Returns the last second of the load, given the events that were recorded before `now`. It is empty unless the analyzer is
+    /// [live](Analyzer::live).
+    pub fn snapshot(&mut self, now: Nanos) -> Snapshot {
+        self.recent.as_mut().map(|it| it.snapshot(now)).unwrap_or_default()
     }
 
     /// Returns the violations since the last call, see [`Checks::take_violations`].

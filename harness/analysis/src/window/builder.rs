@@ -194,6 +194,11 @@ impl HistoryBuilder {
         builder.finish(observer)
     }
 
+    /// Returns the history so far. Its phases and faults may be out of date.
+    pub(crate) const fn history(&self) -> &History {
+        &self.history
+    }
+
     /// Returns the place of a system, after adding it if it is new.
     #[inline]
     fn place_of(&mut self, name: &str) -> usize {

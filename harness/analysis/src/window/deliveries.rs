@@ -32,6 +32,8 @@ pub struct Device {
     pub registered: Option<Nanos>,
     /// The time and [`Arrival::ordinal`] of its latest message.
     latest: (Nanos, u32),
+    /// Whether that message was new to the device.
+    pub(crate) is_latest_new: bool,
 }
 
 impl Device {
@@ -220,6 +222,7 @@ impl SystemView {
                 .rows
                 .put([item, device, count, at, position, log, ordinal.into(), flags]);
         }
+        self.devices[added.device].is_latest_new = is_first;
         if !event.repeated_on_wire {
             let index = *self.arrivals.streams.entry((added.device, log)).or_insert_with(|| {
                 let log = self.names.at(log).clone();

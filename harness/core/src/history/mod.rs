@@ -30,6 +30,7 @@ pub mod raw;
 mod reader;
 mod recorder;
 mod register;
+mod snapshot;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod synthetic;
@@ -67,6 +68,7 @@ pub use reader::{
 };
 pub use recorder::{Recorder, RecorderLimits, Subscription};
 pub use register::{FinalValue, RegisterCall, RegisterOperation, RegisterReply};
+pub use snapshot::{ClassSnapshot, LoadSnapshot, RECENT, Snapshot, Snapshots};
 pub use thresholds::{min_recovered_sessions, p99_max, p99_max_ms};
 pub use trace_context::{TraceContext, TraceIds};
 pub use traffic::{FailedTraffic, TrafficChecked, TrafficFailure};

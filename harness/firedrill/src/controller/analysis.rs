@@ -1,5 +1,5 @@
-//! The analysis of a run in progress. It follows the recorder, reports violations as they are found, answers questions
-//! about recovery and gives the verdict.
+//! The analysis of a run in progress. It follows the recorder, publishes snapshots of the load, reports violations as they are
+//! found, answers questions about recovery and gives the verdict.
 //!
 //! Only recorded events move its time forward. It therefore sees exactly what `firedrill check` sees in the file.
 
@@ -17,8 +17,12 @@ use firedrill_analysis::{
 };
 use firedrill_core::{
     base::{Nanos, RunClock, lock, panic_message, virtual_time},
-    history::{Event, HarnessEvent, HarnessKind, Header, Recorder, Subscription, Violation, read_each},
+    history::{
+        Event, HarnessEvent, HarnessKind, Header, Recorder, Snapshot, Snapshots, Subscription, Violation, read_each,
+    },
 };
+
+use tokio::sync::watch;
 
 use super::error::Halt;
 
@@ -52,11 +56,13 @@ struct Shared {
     // These are not in `follower`, whose lock can be held for seconds.
     first_violation: OnceLock<Violation>,
     panic: OnceLock<String>,
+    snapshots: watch::Sender<Arc<Snapshot>>,
 }
 
 struct Follower {
     events: Subscription,
     analyzer: Analyzer,
+    clock: RunClock,
 }
 
 impl Follower {
@@ -72,7 +78,13 @@ impl LiveAnalysis {
             follower: Mutex::default(),
             first_violation: OnceLock::new(),
             panic: OnceLock::new(),
+            snapshots: watch::Sender::default(),
         }))
+    }
+
+    /// Returns the snapshots of the load. They are empty until the analysis starts.
+    pub(super) fn snapshots(&self) -> Snapshots {
+        self.0.snapshots.subscribe()
     }
 
     /// Follows the recorder from its first event, which it must still hold: on a thread of its own, or in a simulation
@@ -80,7 +92,8 @@ impl LiveAnalysis {
     pub(super) fn start(&self, header: Header, clock: RunClock) -> io::Result<()> {
         *lock(&self.0.follower) = Some(Follower {
             events: self.0.recorder.subscribe(0),
-            analyzer: Analyzer::new(header),
+            analyzer: Analyzer::live(header),
+            clock,
         });
         let shared = Arc::downgrade(&self.0);
         let poll = move || Weak::upgrade(&shared).is_some_and(|shared| Self(shared).read(|_| ()).is_ok());
@@ -106,7 +119,9 @@ impl LiveAnalysis {
         let mut slot = lock(&self.0.follower);
         let follower = slot.as_mut().ok_or_else(|| self.why_ended())?;
         let result = catch_unwind(AssertUnwindSafe(|| {
+            let now = follower.clock.now();
             follower.catch_up();
+            self.0.snapshots.send_replace(follower.analyzer.snapshot(now).into());
             for found in follower.analyzer.take_violations() {
                 let violation = Violation {
                     at: found.at,

@@ -42,6 +42,7 @@ pub(super) struct RunContext {
     pub(super) clock: RunClock,
     pub(super) streams: RngStreams,
     pub(super) recorder: Recorder,
+    pub(super) snapshots: firedrill_core::history::Snapshots,
     pub(super) journal: Journal,
     /// Lets loads react to the service that the users of other systems get.
     pub(super) trackers: UserTrackers,
@@ -196,6 +197,7 @@ impl Deployment {
             }
         };
         self.workload.track_users(&self.context.trackers);
+        self.workload.stats().follow(self.context.snapshots.clone());
         let engine = self.engine.clone();
         self.engine = engine
             .with_workload_control(self.workload.control())

@@ -137,7 +137,9 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         Err((exit, error)) => return failed(exit, error),
     };
     publish.send_replace(Some(recorder.clone()));
+    let analysis = LiveAnalysis::new(recorder.clone());
     let context = RunContext {
+        snapshots: analysis.snapshots(),
         dir: dir.clone(),
         origin,
         clock,
@@ -160,7 +162,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
     let mut run = Run {
         plan,
         clock,
-        analysis: LiveAnalysis::new(recorder.clone()),
+        analysis,
         recorder: recorder.clone(),
         fail_fast,
         deployments: Vec::new(),

@@ -76,6 +76,7 @@ impl Run {
                     self.plan = *plan;
                     self.freeze(context)?;
                     let deployment = &mut self.deployments[0];
+                    workload.stats().follow(context.snapshots.clone());
                     deployment.engine = deployment.engine.clone().with_workload_stats(workload.stats());
                     deployment.engine.require_client_traffic();
                     deployment.workload = workload;

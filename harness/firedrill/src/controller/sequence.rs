@@ -125,20 +125,15 @@ impl Run {
             unmet.extend(not_ready.map(|it| format!("{} has no leader, or a replica that is not in sync", it.name)));
             match (unmet.is_empty(), since) {
                 (true, Some(began)) if now.since(began) >= steady.lasts.get() => {
-                    let baseline = |Deployment { name, workload, .. }: &Deployment| {
-                        (
-                            name.clone(),
-                            workload.stats().end_baseline(workload.progress(), &steady.require),
-                        )
-                    };
-                    return Ok(self.deployments.iter().map(baseline).collect());
+                    let baseline = self.progress_by_system();
+                    for (deployment, (_, progress)) in self.deployments.iter().zip(&baseline) {
+                        deployment.workload.stats().end_baseline(progress, &steady.require);
+                    }
+                    return Ok(baseline);
                 }
                 (true, None) => {
                     self.enter(Phase::Steady);
                     since = Some(now);
-                    for deployment in &self.deployments {
-                        deployment.workload.stats().begin_baseline();
-                    }
                 }
                 (false, Some(_)) => {
                     self.enter(Phase::WarmUp);

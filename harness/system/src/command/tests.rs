@@ -82,26 +82,26 @@ async fn load_fails_over_when_a_node_dies() {
         number: 0,
     };
     let mut workload = system.workload(&[load()], context).unwrap();
-    let answered = |workload: &dyn Workload| {
-        workload
-            .progress()
-            .classes
-            .get(&Class::Request)
-            .map_or(0, |class| class.ok)
+    let answered = || {
+        let events = recorder.recorded().events;
+        events
+            .iter()
+            .filter(|it| matches!(it, Event::Op(it) if it.outcome == Outcome::Ok))
+            .count()
     };
-    let more = async |workload: &dyn Workload| {
-        let wanted = answered(workload) + 20;
+    let more = async || {
+        let wanted = answered() + 20;
         with_timeout(async {
-            while answered(workload) < wanted {
+            while answered() < wanted {
                 clock.sleep(Duration::from_millis(5)).await;
             }
         })
         .await;
     };
     workload.start().await.unwrap();
-    more(&*workload).await;
+    more().await;
     backend.signal(&["n1".to_owned()], NodeSignal::Kill).await.unwrap();
-    more(&*workload).await;
+    more().await;
     workload.stop_sending().await;
     workload.fence().await.unwrap();
     workload.shut_down().await;

@@ -166,19 +166,11 @@ impl CallerLog {
             };
             valid.insert(id, operation.map_err(|problem| CallerError::Operation { id, problem })?);
         }
-        let mut valid = Vec::from_iter(valid);
-        // The live statistics expire operations in the order in which they are added.
-        valid.sort_by_key(|(_, operation)| operation.done);
         for (id, it) in valid {
             state.submitted.insert(id);
             state.acknowledged |= it.outcome == Outcome::Ok;
-            if state.schedule.is_some() {
-                let mut meter = self.engine.meter();
-                if state.in_flight.remove(&id) {
-                    meter.closed(it.class, it.intended);
-                }
-                meter.lagged(it.sent.since(it.intended));
-                meter.ended(it.class, it.outcome, it.intended, it.done);
+            if state.in_flight.remove(&id) {
+                self.engine.unfinished().close(it.class, it.intended);
             }
             self.engine.recorder.record(Event::Op(it));
         }
@@ -322,7 +314,7 @@ impl CallerLog {
         for id in state.tracked + 1..=last_due {
             if !state.submitted.contains(&id) && state.in_flight.len() < IN_FLIGHT_MAX {
                 state.in_flight.insert(id);
-                self.engine.meter().opened(schedule.class, schedule.due(id));
+                self.engine.unfinished().open(schedule.class, schedule.due(id));
             }
         }
         state.tracked = last_due;

@@ -38,6 +38,7 @@ async fn latency_counts_from_the_schedule_and_omissions_are_noticed() {
     // Operations are due at 200, 300 and so on up to 2100 ms.
     clock.sleep(Duration::from_millis(2150)).await;
     log.submit(&[ok(1, Some((2000, 2100)))]).unwrap();
+    load.stats().analyze(&recorder);
     let progress = load.progress().classes[&Class::Request];
     // The nine others that were due over a second ago count as hanging.
     assert_eq!((progress.success, progress.p99_ms), (Some(0.1), Some(1900.0)));

@@ -10,7 +10,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, lock},
-    history::{CONSUMER, ConsumerDrained, Delivered, Event, Outcome},
+    history::{CONSUMER, ConsumerDrained, Delivered, Event},
 };
 
 use super::{FINISH_TIMEOUT, RETRY_INTERVAL, canaries::Canaries};
@@ -35,7 +35,7 @@ impl Deliveries {
         nodes: usize,
         canaries: &Arc<Mutex<Canaries>>,
     ) -> Arc<Self> {
-        engine.meter().deliveries.nodes = nodes;
+        engine.unfinished().deliveries.nodes = nodes;
         Arc::new(Self {
             engine: Arc::clone(engine),
             consumer,
@@ -58,8 +58,8 @@ impl Deliveries {
         if item.is_some_and(|item| lock(&self.canaries).delivered(item, &log)) {
             return;
         }
-        if let Some(intended) = item.and_then(|item| self.engine.meter().deliveries.delivered(item, at)) {
-            self.engine.count_delivery(Outcome::Ok, intended, at);
+        if let Some(item) = item {
+            self.engine.unfinished().deliveries.delivered(item, at);
         }
         let sequence = self.received.fetch_add(1, Ordering::Relaxed) + 1;
         self.engine.recorder.record(Event::Delivered(Delivered {
@@ -81,15 +81,15 @@ impl Deliveries {
     }
 
     pub(super) fn expect(&self, put: &Put, intended: Nanos) {
-        self.engine.meter().deliveries.expect(put.item, &put.log, intended);
+        self.engine.unfinished().deliveries.expect(put.item, &put.log, intended);
     }
 
     pub(super) fn forget(&self, item: u64) {
-        self.engine.meter().deliveries.forget(item);
+        self.engine.unfinished().deliveries.forget(item);
     }
 
     pub(super) fn pending(&self) -> u64 {
-        self.engine.meter().deliveries.count()
+        self.engine.unfinished().deliveries.count()
     }
 
     /// Waits until every acknowledged item is delivered, or the broker has nothing left. Returns false on timeout.

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, OnceLock};
 
 use async_trait::async_trait;
+use firedrill_core::history::{Phase, PhaseEvent};
 
 use super::{
     tests::{load, workload},
@@ -105,6 +106,7 @@ async fn load_waits_for_the_subscription_to_every_key_and_node() {
         workload.stop_sending().await;
         clock.sleep(Duration::from_secs(1)).await;
         assert_eq!(workload.pending(), 0);
+        workload.stats().analyze(&recorder);
         let puts = workload.progress().classes[&Class::Put].ok;
         let events = recorder.recorded().events;
         let delivered = events.iter().filter(|it| matches!(it, Event::Delivered(_))).count() as u64;
@@ -130,18 +132,20 @@ async fn broker_that_never_delivers_gets_the_load_after_a_warning() {
 /// Takes a baseline until 8 s. Returns the whole seconds of the run at which the load has not settled.
 async fn unsettled_seconds(arrival: Arrival) -> Vec<u64> {
     let conditions = ["deliver.success >= 50%".parse().unwrap()];
-    let (workload, _, clock) = start(200, arrival).await;
+    let (workload, recorder, clock) = start(200, arrival).await;
     let second = |second: u64| clock.sleep_until(firedrill_core::base::Nanos::from_millis(second * 1000));
-    workload.stats().begin_baseline();
+    let progress = || {
+        workload.stats().analyze(&recorder);
+        [("main".to_owned(), workload.progress())]
+    };
+    recorder.record(Event::Phase(PhaseEvent::new(clock.now(), Phase::Steady)));
     second(8).await;
-    let before = [(
-        "main".to_owned(),
-        workload.stats().end_baseline(workload.progress(), &conditions),
-    )];
+    let before = progress();
+    workload.stats().end_baseline(&before[0].1, &conditions);
     let mut unsettled = Vec::new();
     for at in 9..40 {
         second(at).await;
-        let now = [("main".to_owned(), workload.progress())];
+        let now = progress();
         if !steady::unsettled(&before, &now, &conditions, true).is_empty() {
             assert!(now[0].1.pending > 0 || at == 20, "the backlog shows what is overdue");
             unsettled.push(at);

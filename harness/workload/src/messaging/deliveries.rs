@@ -23,7 +23,7 @@ pub struct DeliveryTracker {
 struct Entry {
     intended: Nanos,
     acknowledged: bool,
-    overdue: bool,
+
     /// The sessions that have not received it yet.
     waiting: BTreeSet<u64>,
     /// While the recipients are unknown, the sessions that have already received it.
@@ -36,7 +36,7 @@ impl DeliveryTracker {
         let entry = Entry {
             intended,
             acknowledged: false,
-            overdue: false,
+
             waiting: sessions.into_iter().collect(),
             early: None,
         };
@@ -85,31 +85,26 @@ impl DeliveryTracker {
         }
     }
 
-    /// Records a delivery. Returns the message's scheduled time if this is its first delivery to the device and it is
-    /// not overdue.
-    pub fn delivered(&mut self, item: u64, session: u64) -> Option<Nanos> {
-        let entry = self.entries.get_mut(&item)?;
+    /// Records a delivery.
+    pub fn delivered(&mut self, item: u64, session: u64) {
+        let Some(entry) = self.entries.get_mut(&item) else {
+            return;
+        };
         if let Some(early) = &mut entry.early {
-            return early.insert(session).then_some(entry.intended);
-        }
-        if !entry.waiting.remove(&session) {
-            return None;
-        }
-        let intended = (!entry.overdue).then_some(entry.intended);
-        if entry.acknowledged {
+            early.insert(session);
+        } else if entry.waiting.remove(&session) && entry.acknowledged {
             self.pending -= 1;
             if entry.waiting.is_empty() {
                 self.entries.remove(&item);
             }
         }
-        intended
     }
 
     /// Counts the deliveries that have become overdue as failures in the live statistics.
     pub fn count_overdue(&mut self, engine: &Engine) {
         let now = engine.clock.now();
         for (intended, devices) in self.overdue(now) {
-            (0..devices).for_each(|_| engine.count_delivery(Outcome::Failed, intended, now));
+            (0..devices).for_each(|_| engine.unfinished().timed_out.add(Outcome::Failed, intended, now));
         }
     }
 
@@ -124,8 +119,7 @@ impl DeliveryTracker {
         let mut found = Vec::new();
         while self.due.front().is_some_and(|(at, _)| *at <= now) {
             let Some((_, item)) = self.due.pop_front() else { break };
-            if let Some(entry) = self.entries.get_mut(&item) {
-                entry.overdue = true;
+            if let Some(entry) = self.entries.get(&item) {
                 found.push((entry.intended, entry.waiting.len()));
             }
         }
@@ -152,17 +146,18 @@ mod tests {
         let mut tracker = DeliveryTracker::default();
         tracker.register(1, Nanos(5), [10, 11]);
         assert_eq!(tracker.pending(), 0, "not yet acknowledged");
-        assert_eq!(
-            tracker.delivered(1, 10),
-            Some(Nanos(5)),
-            "delivered before the acknowledgement"
-        );
+        tracker.delivered(1, 10);
         tracker.acknowledged(1, Nanos(9), TIMEOUT);
         tracker.acknowledged(1, Nanos(9), TIMEOUT);
         assert_eq!(tracker.pending(), 1);
-        assert_eq!(tracker.delivered(1, 10), None, "twice on one device counts once");
-        assert_eq!(tracker.delivered(1, 12), None, "this device is not a recipient");
-        assert_eq!(tracker.delivered(1, 11), Some(Nanos(5)));
+        tracker.delivered(1, 10);
+        tracker.delivered(1, 12);
+        assert_eq!(
+            tracker.pending(),
+            1,
+            "one device got it twice, and the other is not a recipient"
+        );
+        tracker.delivered(1, 11);
         assert_eq!(tracker.pending(), 0);
     }
 
@@ -174,16 +169,15 @@ mod tests {
         assert!(tracker.overdue(Nanos::from_millis(99)).is_empty());
         assert_eq!(tracker.overdue(Nanos::from_millis(100)), [(Nanos(5), 2)]);
         assert!(tracker.overdue(Nanos::from_millis(500)).is_empty());
-        assert_eq!(tracker.delivered(1, 10), None, "too late to count as delivered in time");
-        assert_eq!(tracker.pending(), 1, "but no longer pending");
+        tracker.delivered(1, 10);
+        assert_eq!(tracker.pending(), 1, "a late delivery is no longer pending");
     }
 
     #[test]
     fn group_message_is_pending_once_recipients_are_known() {
         let mut tracker = DeliveryTracker::default();
         tracker.register_for_group(1, Nanos(5));
-        assert_eq!(tracker.delivered(1, 10), Some(Nanos(5)));
-        assert_eq!(tracker.delivered(1, 10), None, "twice on one device counts once");
+        tracker.delivered(1, 10);
         tracker.acknowledged(1, Nanos(9), TIMEOUT);
         assert_eq!(tracker.pending(), 0);
         assert!(tracker.overdue(Nanos::from_millis(500)).is_empty());

@@ -7,7 +7,7 @@ use std::sync::{
 
 use firedrill_core::{
     base::lock,
-    history::{Delivered, Event, Outcome, SessionChange, SessionEvent},
+    history::{Delivered, Event, SessionChange, SessionEvent},
 };
 
 use super::deliveries::DeliveryTracker;
@@ -57,10 +57,10 @@ impl Traffic {
 
     /// Records the arrival of a message that was registered for the session `recipient`.
     pub fn record_delivery(&self, recipient: u64, event: Delivered) {
-        let (item, at) = (event.item.filter(|_| !event.repeated_on_wire), event.at);
+        let item = event.item.filter(|_| !event.repeated_on_wire);
         self.engine.recorder.record(Event::Delivered(event));
-        if let Some(intended) = item.and_then(|item| self.deliveries().delivered(item, recipient)) {
-            self.engine.count_delivery(Outcome::Ok, intended, at);
+        if let Some(item) = item {
+            self.deliveries().delivered(item, recipient);
         }
     }
 

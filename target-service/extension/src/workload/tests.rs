@@ -465,6 +465,15 @@ async fn fault_free_run_is_fully_recorded() {
         }
         assert_eq!(devices, if op.probe { 1 } else { 2 });
     }
+    let mut analyzer = firedrill_analysis::verdict::Analyzer::live(recorder.recorded().header);
+    recorder
+        .recorded()
+        .events
+        .iter()
+        .for_each(|event| analyzer.observe(event));
+    workload
+        .stats()
+        .follow(tokio::sync::watch::channel(analyzer.snapshot(Nanos(0)).into()).1);
     let progress = workload.progress();
     assert_eq!((progress.pending, progress.sessions_connected), (0, 0));
     assert_eq!(progress.classes[&Class::Send].ok, sends.len() as u64);
