@@ -21,6 +21,24 @@ pub struct CleanupReport {
     pub left: Vec<String>,
 }
 
+/// What the nodes of a backend are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeKind {
+    /// Programs of this host, which run as descendants of the harness. The backend can give them their own namespaces.
+    Processes,
+    /// Containers that the backend creates on this host.
+    Containers,
+    /// Containers that the system names. The backend cannot create nodes.
+    ExistingContainers,
+    /// Pods of a Kubernetes cluster. The controller runs in the cluster too.
+    Pods,
+    /// Tasks of the harness, in virtual time.
+    Simulated {
+        /// The kinds of system that the backend can run.
+        systems: &'static [&'static str],
+    },
+}
+
 /// A backend's description and entry points.
 #[derive(Clone, Copy, Debug)]
 pub struct BackendInfo {
@@ -28,6 +46,8 @@ pub struct BackendInfo {
     pub name: &'static str,
     /// One-line description.
     pub description: &'static str,
+    /// What its nodes are.
+    pub nodes: NodeKind,
     /// Its capabilities.
     pub capabilities: &'static [Capability],
     /// Returns what this machine lacks to run nodes with the given images, and the remedy. May block briefly.
@@ -38,12 +58,6 @@ pub struct BackendInfo {
     pub start: fn(BackendConfig) -> StartFuture,
     /// Whether nodes can have volatile disks.
     pub disks: bool,
-    /// Whether nodes run from the container images that systems name, rather than as host programs.
-    pub images: bool,
-    /// Whether nodes are existing containers named by the system. Such a backend cannot create nodes.
-    pub existing: bool,
-    /// The kinds of system that it runs in virtual time. Empty for a backend that runs in real time.
-    pub simulates: &'static [&'static str],
     /// Cleans up what a run left on this backend, given the run id. The outstanding journal actions indicate whether
     /// there can be anything; they are `None` if unknown.
     pub clean_up_run: fn(String, Option<Vec<JournalAction>>, RunClock) -> BoxedFuture<CleanupReport>,
@@ -53,7 +67,13 @@ impl BackendInfo {
     /// Returns whether it runs in virtual time.
     #[must_use]
     pub const fn is_virtual(&self) -> bool {
-        !self.simulates.is_empty()
+        matches!(self.nodes, NodeKind::Simulated { .. })
+    }
+
+    /// Returns whether nodes run from the container images that systems name.
+    #[must_use]
+    pub const fn runs_images(&self) -> bool {
+        matches!(self.nodes, NodeKind::Containers | NodeKind::Pods)
     }
 
     /// Starts the backend for one system.

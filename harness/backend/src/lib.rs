@@ -50,7 +50,7 @@ pub use docker::ContainerTemplate;
 pub use exec::ExecSpec;
 #[doc(hidden)]
 pub use firedrill_core::registry::inventory;
-pub use info::{BackendInfo, BoxedFuture, CleanupReport, StartFuture};
+pub use info::{BackendInfo, BoxedFuture, CleanupReport, NodeKind, StartFuture};
 pub use interfaces::{Commands, ExistingContainers, FuseDisks, Limits, Pids};
 pub use isolation::{Egress, IsolationSpec};
 pub use link::SLICES_PER_S;
@@ -62,7 +62,7 @@ pub use node::{
     TearDownReport,
 };
 pub use orchestrator::{Orchestrator, PodSelector, RemoteDriver, Revision, RolloutStatus};
-pub use registry::{ALL, CONTAINERS_MISSING, find};
+pub use registry::{ALL, CONTAINERS_MISSING, DEFAULT, find, node_kind};
 pub use sweep::{SweepReport, clean_up_run, sweep};
 pub use traffic::{Bypass, Count, Effect, Traffic};
 

@@ -4,9 +4,15 @@ use std::sync::LazyLock;
 
 use firedrill_core::registry::{inventory, merge};
 
-use crate::{info::BackendInfo, process};
+use crate::{
+    info::{BackendInfo, NodeKind},
+    process,
+};
 
-/// The built-in backends, then the registered ones in name order. The first is the default.
+/// The name of the backend that a run uses unless it names another.
+pub const DEFAULT: &str = process::INFO.name;
+
+/// The built-in backends, then the registered ones in name order.
 pub static ALL: LazyLock<Vec<BackendInfo>> = LazyLock::new(|| {
     let registered = inventory::iter::<BackendInfo>.into_iter().copied();
     merge("backend", BUILT_IN.iter().copied(), registered, |it| it.name)
@@ -43,4 +49,10 @@ pub const CONTAINERS_MISSING: Option<&str> = match cfg!(feature = "docker") {
 #[must_use]
 pub fn find(name: &str) -> Option<&'static BackendInfo> {
     ALL.iter().find(|backend| backend.name == name)
+}
+
+/// Returns what the nodes of the backend called `name` are, or `None` if this build has no such backend.
+#[must_use]
+pub fn node_kind(name: &str) -> Option<NodeKind> {
+    find(name).map(|backend| backend.nodes)
 }

@@ -98,7 +98,8 @@ pub(crate) fn main(args: &Args) -> Ended {
 /// Checks what a run on the system `name` would. A run stops at the first obstacle, so the programs are listed apart.
 fn system_checks(name: &str) -> Ended<Vec<Check>> {
     let alone = scenario::system_alone(name).or_else(|error| fail(Exit::Invalid, error.render(colour())))?;
-    let plan = plan::plan(&alone, None, "process").or_else(|error| fail(error.exit(), format!("{name}: {error}")))?;
+    let plan =
+        plan::plan(&alone, None, backend::DEFAULT).or_else(|error| fail(error.exit(), format!("{name}: {error}")))?;
     let [server, driver] =
         [system::missing, system::missing_driver].map(|missing| plan.systems.iter().find_map(missing));
     let other = plan::missing(&plan).filter(|it| !server.iter().chain(&driver).any(|known| known == it));

@@ -229,7 +229,7 @@ pub(crate) fn scenario_text(loaded: &LoadedScenario) -> String {
     for (name, profile) in &scenario.profiles {
         let _ = write!(text, "\nWith --profile {name}\n  {}\n", profile.description.trim());
     }
-    match plan::plan(loaded, None, backend::ALL[0].name) {
+    match plan::plan(loaded, None, backend::DEFAULT) {
         Ok(plan) => format!("{text}\n{}", plan::table(&plan)),
         Err(error) => format!("{text}\nCannot run here: {error}\n"),
     }

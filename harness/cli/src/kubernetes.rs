@@ -3,12 +3,14 @@
 use std::path::PathBuf;
 
 use firedrill::plan::Plan;
-use firedrill_backend::BoxError;
+use firedrill_backend::{BoxError, NodeKind, node_kind};
 
 use crate::grpc;
 
-/// The backend's name.
-pub(crate) const BACKEND: &str = "kubernetes";
+/// Returns whether the nodes of `backend` are pods, so that the cluster's controller runs the scenario.
+pub(crate) fn runs_pods(backend: &str) -> bool {
+    node_kind(backend) == Some(NodeKind::Pods)
+}
 
 /// Selects the cluster of `--backend kubernetes`.
 #[derive(Debug, Default, clap::Args)]

@@ -40,7 +40,7 @@ pub(crate) struct Args {
     #[arg(long)]
     seed: Option<u64>,
     /// Backend to plan for; see `firedrill list backends`
-    #[arg(long, default_value = firedrill_backend::ALL[0].name)]
+    #[arg(long, default_value = firedrill_backend::DEFAULT)]
     backend: String,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
@@ -63,7 +63,7 @@ pub(crate) fn main(args: &Args) -> Exit {
         Format::Json if plans.len() == 1 => plans.iter().for_each(out_json),
         Format::Json => out_json(&plans),
     }
-    for plan in plans.into_iter().filter(|plan| plan.backend == kubernetes::BACKEND) {
+    for plan in plans.into_iter().filter(|plan| kubernetes::runs_pods(&plan.backend)) {
         exits.push(runtime::block_on(show_targets(plan, args)));
     }
     Exit::worst(exits)

@@ -80,7 +80,7 @@ pub(crate) struct Args {
     #[arg(required = true)]
     scenarios: Vec<String>,
     /// Backend that runs the nodes; see `firedrill list backends`
-    #[arg(long, default_value = firedrill_backend::ALL[0].name)]
+    #[arg(long, default_value = firedrill_backend::DEFAULT)]
     backend: String,
     /// Size profile defined by the scenario; `scaled` is the file as written
     #[arg(long, default_value = scenario::SCALED)]
@@ -146,7 +146,7 @@ impl Args {
 
     /// Returns whether the controller is the one in the user's Kubernetes cluster.
     fn is_in_cluster(&self) -> bool {
-        self.backend == kubernetes::BACKEND && self.controller.is_none()
+        kubernetes::runs_pods(&self.backend) && self.controller.is_none()
     }
 
     /// Sets the profile and the system, if they are given.

@@ -31,7 +31,7 @@ pub use agent::serve_agent;
 pub use api::Error;
 pub use backend::copy_files;
 pub use cleanup::clean_up_orphans;
-use firedrill_backend::{Backend, BackendInfo, Capability};
+use firedrill_backend::{Backend, BackendInfo, Capability, NodeKind};
 pub use generator::serve_generator;
 pub use remote::{Cluster, ClusterOptions};
 
@@ -65,9 +65,7 @@ const INFO: BackendInfo = BackendInfo {
         })
     },
     disks: false,
-    images: true,
-    existing: false,
-    simulates: &[],
+    nodes: NodeKind::Pods,
     clean_up_run: |run, undone, clock| Box::pin(cleanup::undo(run, undone.unwrap_or_default(), clock)),
 };
 

@@ -20,7 +20,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use firedrill_backend::{Backend, BackendInfo, Capability, CleanupReport, register_backend};
+use firedrill_backend::{Backend, BackendInfo, Capability, CleanupReport, NodeKind, register_backend};
 
 const INFO: BackendInfo = BackendInfo {
     name: "sim",
@@ -40,9 +40,9 @@ const INFO: BackendInfo = BackendInfo {
     missing_for_links: || None,
     start: |config| Box::pin(async { Ok(Arc::new(backend::SimBackend::new(config)?) as Arc<dyn Backend>) }),
     disks: false,
-    images: false,
-    existing: false,
-    simulates: &["messaging"],
+    nodes: NodeKind::Simulated {
+        systems: &["messaging"],
+    },
     clean_up_run: |_, _, _| Box::pin(async { CleanupReport::default() }),
 };
 

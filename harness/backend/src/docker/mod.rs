@@ -48,7 +48,7 @@ pub use template_rules::UnsupportedSetting;
 pub use testcontainers;
 
 use self::{backend::DockerBackend, existing::ExistingBackend};
-use crate::{Backend, BackendInfo, Capability, info::CleanupReport, journal::JournalAction};
+use crate::{Backend, BackendInfo, Capability, NodeKind, info::CleanupReport, journal::JournalAction};
 
 /// Registry entry of the `docker` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {
@@ -69,9 +69,7 @@ pub(crate) const INFO: BackendInfo = BackendInfo {
     missing_for_links: || None,
     start: |config| Box::pin(async { Ok(Arc::new(DockerBackend::start(config).await?) as Arc<dyn Backend>) }),
     disks: false,
-    images: true,
-    existing: false,
-    simulates: &[],
+    nodes: NodeKind::Containers,
     clean_up_run: |run, undone, clock| {
         Box::pin(async move {
             let uses_containers =
@@ -117,8 +115,6 @@ pub(crate) const EXISTING: BackendInfo = BackendInfo {
     },
     start: |config| Box::pin(async { Ok(Arc::new(ExistingBackend::start(config).await?) as Arc<dyn Backend>) }),
     disks: false,
-    images: false,
-    existing: true,
-    simulates: &[],
+    nodes: NodeKind::ExistingContainers,
     clean_up_run: |_, undone, clock| Box::pin(existing::undo(undone.unwrap_or_default(), clock)),
 };

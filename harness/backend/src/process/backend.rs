@@ -219,7 +219,7 @@ fn has_sleeping_thread(process: &Process) -> bool {
 #[async_trait]
 impl Backend for ProcessBackend {
     fn name(&self) -> &'static str {
-        "process"
+        super::INFO.name
     }
 
     fn record_to(&self, recorder: &Recorder) {

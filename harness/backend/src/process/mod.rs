@@ -28,7 +28,7 @@ pub use probe::namespaces_unavailable;
 
 use std::sync::Arc;
 
-use crate::{Backend, BackendInfo, info::CleanupReport};
+use crate::{Backend, BackendInfo, NodeKind, info::CleanupReport};
 
 /// Registry entry of the `process` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {
@@ -45,9 +45,7 @@ pub(crate) const INFO: BackendInfo = BackendInfo {
         })
     },
     disks: true,
-    images: false,
-    existing: false,
-    simulates: &[],
+    nodes: NodeKind::Processes,
     clean_up_run: |run, _, clock| {
         Box::pin(async move {
             let (killed, left) = sweep::clean_up_run(&run, None, clock).await;

@@ -77,11 +77,9 @@ pub(crate) fn main(args: &Args) -> Ended {
         }
         None => Schedule::of_system(args.system.as_deref().unwrap_or_default())?,
     };
-    let default = if base.plan("sim").is_ok() {
-        "sim"
-    } else {
-        firedrill_backend::ALL[0].name
-    };
+    let mut simulators = firedrill_backend::ALL.iter().filter(|it| it.is_virtual());
+    let simulator = simulators.find(|it| base.plan(it.name).is_ok());
+    let default = simulator.map_or(firedrill_backend::DEFAULT, |it| it.name);
     let backend = args.backend.as_deref().unwrap_or(default);
     plan::plan(&base.load().or_exit(Exit::Invalid)?, None, backend).or_else(|error| fail(error.exit(), &error))?;
     let is_exact =

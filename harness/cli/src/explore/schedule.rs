@@ -138,7 +138,7 @@ impl Schedule {
     pub(super) fn plan(&self, backend: &str) -> Result<plan::Plan, String> {
         let plan = plan::plan(&self.load()?, None, backend).map_err(|error| error.to_string())?;
         // A cluster's controller checks its own capabilities.
-        let missing = (backend != crate::kubernetes::BACKEND).then(|| plan::missing(&plan));
+        let missing = (!crate::kubernetes::runs_pods(backend)).then(|| plan::missing(&plan));
         missing.flatten().map_or(Ok(plan), Err)
     }
 

@@ -71,7 +71,7 @@ pub(crate) struct Args {
     #[arg(long)]
     keep: bool,
     /// Backend that runs the nodes; see `firedrill list backends`
-    #[arg(long, default_value = firedrill_backend::ALL[0].name)]
+    #[arg(long, default_value = firedrill_backend::DEFAULT)]
     backend: String,
     /// Output format
     #[arg(long, value_enum, default_value_t)]

@@ -184,7 +184,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
             "this build cannot repeat a simulated run exactly; build it with `--cfg tokio_unstable` in RUSTFLAGS";
         run.note(HarnessKind::NotRepeatable, text);
     }
-    let containers = run.plan.backend != "process";
+    let containers = !crate::plan::runs_processes(&run.plan);
     let watch = (!clock.is_virtual()).then(|| {
         let host = HostWatch::start(recorder.clone(), clock, &dir, containers)?;
         StallWatch::start(recorder.clone(), clock).map(|stalls| (host, stalls))

@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path};
 
-use firedrill_backend::Revision;
+use firedrill_backend::{BackendInfo, NodeKind, Revision};
 use firedrill_fault::{FaultSpec, PodStep, ProcedureStep};
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec};
 
@@ -41,7 +41,8 @@ impl Policy {
             return Err(RunError::PathNotAllowed(dir.to_owned()));
         }
         let backend = firedrill_backend::find(backend);
-        let (uses_images, existing) = backend.map_or((false, false), |backend| (backend.images, backend.existing));
+        let uses_images = backend.is_some_and(BackendInfo::runs_images);
+        let existing = backend.is_some_and(|it| it.nodes == NodeKind::ExistingContainers);
         for system in systems.iter().filter(|_| !self.any) {
             let of_command = || match &system.kind {
                 SystemKind::Command(spec) => {

@@ -176,7 +176,7 @@ impl Controller {
         let scenario =
             scenario::read_with(path, &request.yaml, driver).map_err(|error| RunError::Invalid(error.render(false)))?;
         let backend = if request.backend.is_empty() {
-            "process"
+            firedrill_backend::DEFAULT
         } else {
             &request.backend
         };

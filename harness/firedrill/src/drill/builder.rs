@@ -74,7 +74,7 @@ impl Builder {
             top_level: Map::new(),
             name: None,
             seed: None,
-            backend: backend::ALL[0].name.to_owned(),
+            backend: backend::DEFAULT.to_owned(),
             program: None,
             placeholder_load,
         }

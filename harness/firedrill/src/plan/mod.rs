@@ -13,8 +13,8 @@ mod table;
 
 pub use error::PlanError;
 pub use firedrill_core::plan::{RecordedPlan, Start};
-pub(crate) use model::shifts_clocks;
 pub use model::{Plan, StepPlan, YamlError, default_namespace, record, to_yaml};
+pub(crate) use model::{runs_processes, shifts_clocks};
 pub(crate) use planner::check_manual_fault;
 pub use planner::plan;
 pub(crate) use requirements::missing_status;

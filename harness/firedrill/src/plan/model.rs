@@ -1,6 +1,6 @@
 //! The plan with the systems, loads and faults of this program, and its recorded form.
 
-use firedrill_backend::Capability;
+use firedrill_backend::{Capability, NodeKind, node_kind};
 use firedrill_core::plan::{self, Guarantee, RecordedLoad, RecordedPlan, RecordedSystem};
 use firedrill_fault::FaultSpec;
 use firedrill_system::{SystemKind, SystemSpec};
@@ -73,6 +73,11 @@ pub fn default_namespace(plan: &mut Plan, namespace: &str) {
             pods.namespace.get_or_insert_with(|| namespace.to_owned());
         }
     }
+}
+
+/// Returns whether the nodes of `plan` are processes of this host.
+pub(crate) fn runs_processes(plan: &Plan) -> bool {
+    node_kind(&plan.backend) == Some(NodeKind::Processes)
 }
 
 /// Returns whether a step shifts the clock of a node of `system`.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_backend as backend;
-use firedrill_backend::Capability;
+use firedrill_backend::{Capability, NodeKind};
 use firedrill_core::{
     base::{Expr, RngStreams, did_you_mean},
     history::Class,
@@ -36,16 +36,7 @@ const IN_FLIGHT_MAX: u32 = 20_000;
 /// Fails if the scenario or backend name is invalid, or if the backend, system or build lacks a required capability.
 pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result<Plan, PlanError> {
     let scenario = &loaded.scenario;
-    let backend = backend::find(backend).ok_or_else(|| {
-        if let ("docker" | "existing", Some(remedy)) = (backend, backend::CONTAINERS_MISSING) {
-            return PlanError::Capability(format!("cannot use the backend `{backend}`: {remedy}"));
-        }
-        if backend == "kubernetes" {
-            return PlanError::Capability(KUBERNETES_MISSING.to_owned());
-        }
-        let names = backend::ALL.iter().map(|backend| backend.name);
-        PlanError::Invalid(format!("unknown backend `{backend}`; {}", did_you_mean(backend, names)))
-    })?;
+    let backend = backend::find(backend).ok_or_else(|| unknown_backend(backend))?;
     check_simulated(scenario, backend)?;
     let systems = systems(scenario, &loaded.path)?;
     let capabilities = capabilities(&systems)?;
@@ -99,10 +90,27 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
     })
 }
 
+/// Returns the error for a `name` that is not in the registry. Only the name is known of a backend that this build omits.
+fn unknown_backend(name: &str) -> PlanError {
+    match (name, backend::CONTAINERS_MISSING) {
+        ("docker" | "existing", Some(remedy)) => {
+            PlanError::Capability(format!("cannot use the backend `{name}`: {remedy}"))
+        }
+        ("kubernetes", _) => PlanError::Capability(KUBERNETES_MISSING.to_owned()),
+        _ => {
+            let known = backend::ALL.iter().map(|backend| backend.name);
+            PlanError::Invalid(format!("unknown backend `{name}`; {}", did_you_mean(name, known)))
+        }
+    }
+}
+
 /// Rejects systems that a backend in virtual time cannot run.
 fn check_simulated(scenario: &Scenario, backend: &backend::BackendInfo) -> Result<(), PlanError> {
-    let mut systems = scenario.systems().into_iter().filter(|_| backend.is_virtual());
-    let Some((name, system)) = systems.find(|(_, it)| !backend.simulates.contains(&it.kind.name())) else {
+    let NodeKind::Simulated { systems: kinds } = backend.nodes else {
+        return Ok(());
+    };
+    let mut systems = scenario.systems().into_iter();
+    let Some((name, system)) = systems.find(|(_, it)| !kinds.contains(&it.kind.name())) else {
         return Ok(());
     };
     let program = system
@@ -115,7 +123,7 @@ fn check_simulated(scenario: &Scenario, backend: &backend::BackendInfo) -> Resul
     Err(PlanError::Capability(format!(
         "system `{name}` {what}, but the backend `{}` runs only systems of kind {} in virtual time; omit `--backend`",
         backend.name,
-        backend.simulates.join(" or ")
+        kinds.join(" or ")
     )))
 }
 
@@ -226,9 +234,10 @@ pub(crate) fn check_manual_fault(fault: &FaultSpec, backend: &str, system: &dyn 
 /// Returns a backend that provides all of `missing` and can run `system`.
 fn backend_with(missing: &[Capability], system: &SystemEntry) -> Option<&'static backend::BackendInfo> {
     let own = system.command().cloned().unwrap_or_default();
+    let attaches = own.attach.is_some() || system.project.is_some();
     backend::ALL.iter().find(|backend| {
         !backend.is_virtual()
-            && backend.existing == (own.attach.is_some() || system.project.is_some())
+            && (backend.nodes == NodeKind::ExistingContainers) == attaches
             && (own.pods.is_none() || backend.capabilities.contains(&Capability::PODS))
             && (backend.disks || own.disk.is_none())
             && missing

@@ -4,14 +4,14 @@
 use std::path::Path;
 
 use firedrill_backend as backend;
-use firedrill_backend::Capability;
+use firedrill_backend::{BackendInfo, Capability, NodeKind};
 use firedrill_core::base::{Class, expr::Expr};
 use firedrill_fault::ProcedureStep;
 use firedrill_system as system;
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec, driver::Driver};
 use firedrill_workload::LoadSpec;
 
-use super::model::{Plan, shifts_clocks};
+use super::model::{Plan, runs_processes, shifts_clocks};
 
 /// The requirements of a backend whose nodes do not run on this machine. Register it with `inventory::submit!`.
 #[derive(Debug)]
@@ -23,6 +23,11 @@ pub struct Preflight {
 }
 
 backend::inventory::collect!(Preflight);
+
+fn preflight_of(backend: &BackendInfo) -> Option<&'static Preflight> {
+    let mut registered = backend::inventory::iter::<Preflight>.into_iter();
+    registered.find(|it| it.backend == backend.name)
+}
 
 /// Returns the first requirement of `plan` that this machine does not meet, with the remedy.
 #[must_use]
@@ -94,8 +99,7 @@ pub fn unsupported(plan: &Plan) -> Option<String> {
     if let Some(reason) = plan.systems.iter().find_map(ignored) {
         return Some(reason);
     }
-    let mut preflights = backend::inventory::iter::<Preflight>.into_iter();
-    if preflights.any(|it| it.backend == backend.name) {
+    if preflight_of(backend).is_some() {
         return None;
     }
     let refuse = |systems: &[SystemSpec], applies: &dyn Fn(&CommandSpec) -> bool, why: &str| {
@@ -108,7 +112,8 @@ pub fn unsupported(plan: &Plan) -> Option<String> {
     }
     let attaches =
         |spec: &&SystemSpec| spec.project.is_some() || command(spec).is_some_and(|command| !command.attach.is_empty());
-    if let Some(system) = plan.systems.iter().find(|spec| attaches(spec) != backend.existing) {
+    let can_attach = backend.nodes == NodeKind::ExistingContainers;
+    if let Some(system) = plan.systems.iter().find(|spec| attaches(spec) != can_attach) {
         let (name, backend) = (&system.name, backend.name);
         return Some(if attaches(&system) {
             format!(
@@ -125,11 +130,11 @@ pub fn unsupported(plan: &Plan) -> Option<String> {
     let (name, mut systems) = (backend.name, plan.systems.iter());
     let no_containers = format!("but the backend `{name}` does not use containers");
     systems
-        .find_map(|spec| unsupported_operation(plan, spec, backend.images))
+        .find_map(|spec| unsupported_operation(plan, spec, backend.runs_images()))
         .or_else(|| {
             let why = format!("runs an image, {no_containers}; use `--backend docker`");
             let image_only = |it: &CommandSpec| it.command.is_empty() && it.image.is_some();
-            refuse(&processes, &|it| !backend.images && image_only(it), &why)
+            refuse(&processes, &|it| !backend.runs_images() && image_only(it), &why)
         })
         .or_else(|| {
             let why = format!("sets `disk`, which the backend `{name}` does not support; use `--backend process`");
@@ -137,14 +142,17 @@ pub fn unsupported(plan: &Plan) -> Option<String> {
         })
         .or_else(|| {
             let why = format!("sets `volumes`, {no_containers}; remove it, or use `--backend docker`");
-            refuse(&plan.systems, &|it| !backend.images && !it.volumes.is_empty(), &why)
+            refuse(
+                &plan.systems,
+                &|it| !backend.runs_images() && !it.volumes.is_empty(),
+                &why,
+            )
         })
 }
 
 fn missing_on_host(plan: &Plan) -> Option<String> {
     let backend = backend::find(&plan.backend)?;
-    let mut preflights = backend::inventory::iter::<Preflight>.into_iter();
-    if let Some(preflight) = preflights.find(|it| it.backend == backend.name) {
+    if let Some(preflight) = preflight_of(backend) {
         let on_packets = plan.systems.iter().find_map(|spec| missing_namespaces(plan, spec));
         return on_packets.or_else(|| (preflight.missing)(plan));
     }
@@ -152,7 +160,9 @@ fn missing_on_host(plan: &Plan) -> Option<String> {
     let image = |spec| command(spec)?.image.as_deref();
     let images: Vec<&str> = processes.iter().filter_map(image).collect();
     // A program inside an image does not need to be installed on the host.
-    let mut on_host = processes.iter().filter(|spec| !backend.images || image(spec).is_none());
+    let mut on_host = processes
+        .iter()
+        .filter(|spec| !backend.runs_images() || image(spec).is_none());
     let needs_links = plan
         .steps
         .iter()
@@ -170,7 +180,7 @@ fn missing_on_host(plan: &Plan) -> Option<String> {
 
 /// Returns why the backend would ignore a setting of `spec` that only the process backend applies.
 fn unsupported_setting(plan: &Plan, spec: &SystemSpec) -> Option<String> {
-    let command = command(spec).filter(|_| plan.backend != "process")?;
+    let command = command(spec).filter(|_| !runs_processes(plan))?;
     let settings = [
         ("isolation", command.isolation.is_some()),
         ("egress", !command.egress.is_empty()),
@@ -242,7 +252,7 @@ fn unsupported_operation(plan: &Plan, spec: &SystemSpec, images: bool) -> Option
 #[must_use]
 pub fn proxy_fallback(plan: &Plan, system: &SystemSpec) -> Option<String> {
     let (why, covered) = match &system.kind {
-        _ if plan.backend != "process" => return None,
+        _ if !runs_processes(plan) => return None,
         SystemKind::Command(command) => (system::why_not_isolated(command)?, " to `{address:...}`"),
         SystemKind::Registered(_) => (backend::process::namespaces_unavailable()?, ""),
     };
@@ -254,7 +264,7 @@ pub fn proxy_fallback(plan: &Plan, system: &SystemSpec) -> Option<String> {
 }
 
 fn missing_namespaces(plan: &Plan, spec: &SystemSpec) -> Option<String> {
-    let (command, on_host) = (command(spec)?, plan.backend == "process");
+    let (command, on_host) = (command(spec)?, runs_processes(plan));
     if on_host
         && system::why_not_isolated(command).is_none()
         && let Some(port) = system::ambiguous_port(command, &backend::procfs::listening_ports())

@@ -64,7 +64,7 @@ impl Suite {
     pub fn of(directory: impl AsRef<Path>) -> Self {
         Self {
             directory: directory.as_ref().to_owned(),
-            backend: backend::ALL[0].name.to_owned(),
+            backend: backend::DEFAULT.to_owned(),
             tries: TRIES,
             allow_skips: true,
         }

@@ -10,7 +10,7 @@ use std::{
 use async_trait::async_trait;
 use firedrill::{
     backend::{
-        Backend, BackendError, BackendInfo, CleanupReport, NodeSignal, NodeSpec, SignalEvidence, Started,
+        Backend, BackendError, BackendInfo, CleanupReport, NodeKind, NodeSignal, NodeSpec, SignalEvidence, Started,
         TearDownReport, register_backend,
     },
     base::{Nanos, RunClock, lock},
@@ -469,9 +469,9 @@ register_backend!(BackendInfo {
     missing_for_links: || None,
     start: |_| Box::pin(async { Ok(Arc::new(InMemory(broadcast::Sender::new(1))) as Arc<dyn Backend>) }),
     disks: false,
-    images: false,
-    existing: false,
-    simulates: &["known_truth", "known_sessions", "known_registers", "known_closing"],
+    nodes: NodeKind::Simulated {
+        systems: &["known_truth", "known_sessions", "known_registers", "known_closing"]
+    },
     clean_up_run: |_, _, _| Box::pin(async { CleanupReport::default() }),
 });
 

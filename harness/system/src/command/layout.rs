@@ -185,7 +185,7 @@ pub(super) async fn lay_out(
     }
 
     let mut layout = Layout {
-        images: backend::find(backend.name()).is_some_and(|info| info.images),
+        images: backend::find(backend.name()).is_some_and(backend::BackendInfo::runs_images),
         ..Layout::default()
     };
     for placeholders in all {

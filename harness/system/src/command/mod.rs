@@ -31,7 +31,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use firedrill_backend::{Backend, Capability, NodeSpec, START_TIMEOUT};
+use firedrill_backend::{Backend, Capability, NodeKind, NodeSpec, START_TIMEOUT, node_kind};
 use firedrill_core::{
     base::{RunClock, lock},
     history::{Class, Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
@@ -222,8 +222,10 @@ impl System for Command {
             backend.orchestrator()?.attach(pods).await?;
         }
         let nodes = self.topology.nodes.iter().map(|node| node.name.clone()).collect();
-        let isolation = match backend.name() {
-            "process" => network::isolation(&self.spec, nodes, vec![layout::ALL_CLIENTS.to_owned()]).await?,
+        let isolation = match node_kind(backend.name()) {
+            Some(NodeKind::Processes) => {
+                network::isolation(&self.spec, nodes, vec![layout::ALL_CLIENTS.to_owned()]).await?
+            }
             _ => None,
         };
         let prepared = backend.network()?.prepare_network(isolation.as_ref()).await;

@@ -136,7 +136,9 @@ fn missing_program(system: &str, command: &CommandSpec) -> Option<String> {
         .map_or("install it, or give its path", |(_, how)| how);
     let install = command.install.as_ref();
     let remedy = install.map_or_else(|| remedy.to_owned(), |how| format!("install it with: {}", how.trim()));
-    let containers = backend::ALL.iter().find(|it| it.images && command.image.is_some());
+    let containers = backend::ALL
+        .iter()
+        .find(|it| it.runs_images() && command.image.is_some());
     let or = containers.map_or_else(String::new, |it| {
         format!("; or use `--backend {}`, which runs it from the image", it.name)
     });

@@ -9,7 +9,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill_backend::{Backend, BoxError, LinkId, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy};
+use firedrill_backend::{
+    Backend, BoxError, LinkId, NodeKind, NodeSpec, Plane, Ready, START_TIMEOUT, StopPolicy, node_kind,
+};
 use firedrill_core::target::{NodeName, Topology, TopologyNode, group_of};
 use firedrill_system::loopback_isolation;
 use target_service::{
@@ -265,7 +267,7 @@ pub(super) async fn lay_out(
 async fn isolate(site: &LayoutContext<'_>, spec: &MessagingSpec, topology: &Topology) -> Result<bool, SystemError> {
     // An edge tier may use another system's discovery service, and latency would divert every packet to the switch.
     let needs_proxies = spec.settings.gateways.is_some() || spec.settings.latency_between_zones.is_some();
-    if needs_proxies || site.backend.name() != "process" {
+    if needs_proxies || node_kind(site.backend.name()) != Some(NodeKind::Processes) {
         return Ok(false);
     }
     let nodes = topology.nodes.iter().map(|node| node.name.clone()).collect();
