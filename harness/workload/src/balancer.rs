@@ -9,7 +9,7 @@ use std::{borrow::Cow, collections::BTreeSet, sync::Mutex, time::Duration};
 use firedrill_core::base::{Nanos, lock};
 use firedrill_core::history::ErrorCode;
 
-use crate::client::{AttemptResult, CallFailure};
+use crate::attempt::{AttemptResult, CallFailure};
 
 /// Consecutive failures after which a node counts as down. Fewer can be a service's normal error rate.
 const DOWN_AFTER: u32 = 3;

@@ -10,6 +10,7 @@
 //! [`engine::Engine`] retries and records them, and long-lived clients register as [`messaging::ClientFaults`] to take part
 //! in client faults.
 
+mod attempt;
 mod balancer;
 mod broadcast;
 pub mod caller;

@@ -18,13 +18,14 @@ use firedrill_core::base::lock;
 use tokio::task::JoinSet;
 
 pub use self::{
-    broker::{Broker, ConnectionEvent, EventSink, Session, SessionClient},
+    broker::Broker,
     deliveries::DeliveryTracker,
     faults::{ClientFault, ClientFaults},
     session::{Device, Ended},
     source::{Op, Source},
     traffic::{Traffic, session_number},
 };
+pub use crate::client::{ConnectionEvent, EventSink, Session, SessionClient};
 use crate::{
     Progress, ReadBackSummary, UserTrackers, Workload, WorkloadControl, WorkloadError, WorkloadStats,
     dispatcher::{Dispatcher, Executor},

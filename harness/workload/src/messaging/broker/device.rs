@@ -17,9 +17,9 @@ use rand::seq::IndexedRandom as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::{Notify, watch};
 
-use super::{ConnectionEvent, Shared, markers};
+use super::{Shared, markers};
 use crate::{
-    client::CallFailure,
+    client::{CallFailure, ConnectionEvent},
     engine::Intent,
     messaging::{Device, Ended, session_number},
     payload,

@@ -1,6 +1,5 @@
 //! `send` loads on a system that delivers to inboxes.
 
-mod client;
 mod device;
 mod integrity;
 mod markers;
@@ -24,7 +23,6 @@ use firedrill_core::{
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 
-pub use self::client::{ConnectionEvent, EventSink, Session, SessionClient};
 use self::{
     device::{BrokerDevice, SessionState},
     markers::Markers,
@@ -33,7 +31,7 @@ use self::{
 use super::{Device, Executors, POLL_INTERVAL, Service, Source, Traffic, session_number};
 use crate::{
     Balancer, LoadSpec, ReadBackSummary, UserTrackers, WorkloadError,
-    client::OpClient,
+    client::{OpClient, SessionClient},
     engine::{Engine, Intent},
     items::ItemConfig,
 };

@@ -5,8 +5,7 @@ use std::ops::Range;
 use firedrill_core::base::RngStreams;
 use rand::seq::SliceRandom as _;
 
-use super::client::Session;
-use crate::LoadSpec;
+use crate::{LoadSpec, client::Session};
 
 /// How many others each user sends direct messages to.
 const PARTNERS: usize = 3;

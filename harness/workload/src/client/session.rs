@@ -5,7 +5,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use firedrill_core::{history::ReadItem, plan::Guarantee};
 
-use crate::client::{CallFailure, Put, SUBSCRIBE_TIMEOUT};
+use super::{Put, SUBSCRIBE_TIMEOUT};
+use crate::attempt::CallFailure;
 
 /// One device of one user. It outlives its connections. Names consist of lower-case ASCII letters and digits.
 #[derive(Clone, Debug, PartialEq, Eq)]
