@@ -17,7 +17,7 @@ use rand::seq::IndexedRandom as _;
 use rand_chacha::ChaCha8Rng;
 use tokio::sync::{Notify, watch};
 
-use super::{Shared, markers};
+use super::{Shared, markers, split};
 use crate::{
     client::{CallFailure, ConnectionEvent},
     engine::Intent,
@@ -166,11 +166,6 @@ impl Shared {
         };
         self.traffic.record_delivery(session_number(member.group.start), event);
     }
-}
-
-#[expect(clippy::cast_possible_truncation, reason = "each half has 32 bits")]
-pub(super) const fn split(connection: u64) -> (usize, u32) {
-    ((connection >> 32) as usize, connection as u32)
 }
 
 pub(super) struct BrokerDevice {

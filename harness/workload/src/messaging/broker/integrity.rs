@@ -11,7 +11,7 @@ use firedrill_core::{
     plan::{Guarantee, Order},
 };
 
-use super::{Shared, device::split, paths};
+use super::{BROKEN_LISTED_MAX, Shared, split};
 
 /// The final markers and their arrivals. The number of paths bounds both.
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ impl Integrity {
         let ((user, device), name) = (population.identity(slot), |node| {
             shared.node_name(node).map(str::to_owned)
         });
-        if self.defects.len() < paths::BROKEN_LISTED_MAX {
+        if self.defects.len() < BROKEN_LISTED_MAX {
             self.defects.push(BrokenPath {
                 inbox: population.inboxes[marker.inbox].log.clone(),
                 user,
@@ -126,5 +126,5 @@ impl Integrity {
 pub(super) fn record(shared: &Shared) {
     let defects = std::mem::take(&mut lock(&shared.markers.integrity).defects);
     // The markers that arrived are counted with their paths.
-    paths::record(shared, PathKind::AsSent, 0, 0, defects);
+    shared.record_paths(PathKind::AsSent, 0, 0, defects);
 }

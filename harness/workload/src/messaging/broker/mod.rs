@@ -19,7 +19,7 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, Event, SessionsSetUp, Subject},
+    history::{BrokenPath, Class, Event, PathKind, PathsChecked, SessionsSetUp, Subject},
 };
 use tokio::{sync::Semaphore, task::JoinSet};
 
@@ -40,6 +40,8 @@ use crate::{
 const NOT_CONNECTED: &str = "not connected";
 /// Concurrent logins before and after the load. Those during the load are not limited, so a storm is real.
 const FIRST_LOGINS_MAX: usize = 64;
+/// The history lists at most this many broken paths of one kind.
+const BROKEN_LISTED_MAX: usize = 1000;
 
 /// The [`Service`] for `send` loads on a [`SessionClient`].
 pub struct Broker {
@@ -143,7 +145,31 @@ fn members(client: &dyn OpClient) -> Vec<usize> {
     client.balancer().map(present).unwrap_or_default()
 }
 
+/// Splits the number of a connection into its slot and the count of that slot's attempts.
+#[expect(clippy::cast_possible_truncation, reason = "each half has 32 bits")]
+const fn split(connection: u64) -> (usize, u32) {
+    ((connection >> 32) as usize, connection as u32)
+}
+
 impl Shared {
+    /// Records the result of checking the paths of one `kind`.
+    fn record_paths(
+        &self,
+        kind: PathKind,
+        working: usize,
+        undecided: usize,
+        broken: impl IntoIterator<Item = BrokenPath>,
+    ) {
+        self.engine.recorder.record(Event::custom(PathsChecked {
+            system: self.engine.system.clone(),
+            at: self.engine.clock.now(),
+            kind,
+            working: working as u64,
+            undecided: undecided as u64,
+            broken: broken.into_iter().take(BROKEN_LISTED_MAX).collect(),
+        }));
+    }
+
     /// Returns the states of the loads' sessions.
     fn users(&self) -> &[SessionState] {
         &self.states[..self.population.monitors.start]

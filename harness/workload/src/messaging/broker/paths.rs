@@ -11,7 +11,7 @@ use std::{
 
 use firedrill_core::{
     base::lock,
-    history::{BrokenPath, Event, PathKind, PathsChecked},
+    history::{BrokenPath, PathKind},
 };
 use rand::seq::SliceRandom as _;
 
@@ -24,7 +24,6 @@ use crate::final_checks::{self, CHECK_TIMEOUT, IN_FLIGHT_MAX, PATIENCE, REDELIVE
 
 /// Beyond this many paths of one kind, a random sample is checked.
 const PATHS_MAX: usize = 5000;
-pub(super) const BROKEN_LISTED_MAX: usize = 1000;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The system chooses the member of a consumer group that gets a message. With this many markers for each member, a
 /// random choice misses a member once in 3,000 checks.
@@ -109,13 +108,7 @@ pub(super) async fn check_group_members(shared: &Arc<Shared>) {
             ..describe_recipient(shared, lost[0], slot)
         }));
     }
-    record(
-        shared,
-        PathKind::ToGroupMember,
-        count - unfinished.len(),
-        undecided,
-        broken,
-    );
+    shared.record_paths(PathKind::ToGroupMember, count - unfinished.len(), undecided, broken);
 }
 
 /// Sends markers to sessions while they are offline, if the load did so and the system must not lose messages. A later fault
@@ -412,13 +405,7 @@ async fn check(shared: &Arc<Shared>, kind: PathKind, paths: Vec<Path>, undecided
                 .map(|slot| describe_recipient(shared, path, slot)),
         )
     };
-    record(
-        shared,
-        kind,
-        count - unfinished.len(),
-        undecided,
-        failed.flat_map(describe),
-    );
+    shared.record_paths(kind, count - unfinished.len(), undecided, failed.flat_map(describe));
 }
 
 fn limits(shared: &Shared, patience: Duration) -> Limits {
@@ -427,23 +414,6 @@ fn limits(shared: &Shared, patience: Duration) -> Limits {
         deadline: shared.engine.clock.now().plus(CHECK_TIMEOUT),
         in_flight: IN_FLIGHT_MAX,
     }
-}
-
-pub(super) fn record(
-    shared: &Shared,
-    kind: PathKind,
-    working: usize,
-    undecided: usize,
-    broken: impl IntoIterator<Item = BrokenPath>,
-) {
-    shared.engine.recorder.record(Event::custom(PathsChecked {
-        system: shared.engine.system.clone(),
-        at: shared.engine.clock.now(),
-        kind,
-        working: working as u64,
-        undecided: undecided as u64,
-        broken: broken.into_iter().take(BROKEN_LISTED_MAX).collect(),
-    }));
 }
 
 /// Describes a recipient that the markers of `path` did not reach.

@@ -12,7 +12,7 @@ use firedrill_core::{
     plan::Order,
 };
 
-use super::{POLL_INTERVAL, Shared, integrity::Marker, markers, paths};
+use super::{POLL_INTERVAL, Shared, integrity::Marker, markers};
 use crate::{
     ReadBackSummary,
     read_back::{self, Log, ReplicaReader},
@@ -84,7 +84,7 @@ fn record_markers(shared: &Shared, results: &MarkerResults) {
             is_refused: false,
         }
     });
-    paths::record(shared, PathKind::IntoStorage, results.stored, results.unread, broken);
+    shared.record_paths(PathKind::IntoStorage, results.stored, results.unread, broken);
 }
 
 /// Reads and records every inbox that a load writes to. Unless the system may lose messages, the final markers must be there
