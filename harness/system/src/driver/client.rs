@@ -27,7 +27,7 @@ use firedrill_workload::{
 use tokio::sync::watch;
 use tonic::Code;
 
-use super::{ClientSettings, Driver, TEXT_MAX, call_failed, groups, sessions::Sessions, shorten};
+use super::{ClientSettings, Driver, TEXT_MAX, call_failed, driver_failed, groups, sessions::Sessions, shorten};
 
 const SET_UP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
@@ -129,14 +129,6 @@ impl Driver {
             });
         }
         Ok(items)
-    }
-}
-
-/// No node is at fault, and no retry can succeed.
-pub(super) fn driver_failed() -> CallFailure {
-    CallFailure {
-        retryable: false,
-        ..CallFailure::unknown("driver failed")
     }
 }
 

@@ -38,7 +38,9 @@ use firedrill_proto::firedrill::v1::{
     ConfigureRequest, DriverFeatures, GetReplicaStatusRequest, PerformRequest, driver_client::DriverClient,
     perform_request::Kind, replica_status::Role,
 };
-use firedrill_workload::{LoadSpec, PutSettings, ReadMode, RegisterSettings, STALL_MIN, dispatcher::Executor};
+use firedrill_workload::{
+    LoadSpec, PutSettings, ReadMode, RegisterSettings, STALL_MIN, client::CallFailure, dispatcher::Executor,
+};
 use futures_util::future::join_all;
 use hyper_util::rt::TokioIo;
 use tokio::{
@@ -204,6 +206,14 @@ fn call_failed(method: &str, status: &Status) -> String {
         status.code(),
         shorten(status.message())
     )
+}
+
+/// No node is at fault, and no retry can succeed.
+fn driver_failed() -> CallFailure {
+    CallFailure {
+        retryable: false,
+        ..CallFailure::unknown("driver failed")
+    }
 }
 
 fn shorten(text: &str) -> String {

@@ -14,7 +14,7 @@ use firedrill_workload::{
     payload,
 };
 
-use super::{ClientSettings, Driver, call_failed, shorten};
+use super::{ClientSettings, Driver, call_failed, driver_failed, shorten};
 
 /// The timeout of operations that do not involve the system.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,7 +57,7 @@ impl Sessions {
                 Err(CallFailure::refused(shorten(&response.error)))
             }
             Some(response) => Err(CallFailure::unknown(shorten(&response.error))),
-            None => Err(super::client::driver_failed()),
+            None => Err(driver_failed()),
         }
     }
 
