@@ -242,7 +242,9 @@ impl Builder {
             None => None,
         };
         #[cfg(feature = "docker")]
-        let containers = self.resolve_containers().await?;
+        let containers = std::mem::take(&mut self.containers);
+        #[cfg(feature = "docker")]
+        containers.fetch_image(&mut self.system).await?;
         let draft = self.draft()?;
         let mut plan = draft.plan(&[], &[])?;
         #[cfg(feature = "docker")]

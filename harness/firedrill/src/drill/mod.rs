@@ -33,6 +33,8 @@ mod cluster;
 #[cfg(feature = "docker")]
 mod container;
 #[cfg(feature = "docker")]
+mod container_builder;
+#[cfg(feature = "docker")]
 mod container_nodes;
 #[cfg(feature = "docker")]
 mod controller_image;
