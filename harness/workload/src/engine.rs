@@ -24,15 +24,12 @@ use crate::{
     client::{AttemptResult, CallFailure},
     control::WorkloadControl,
     meter::Meter,
-    retry::{RetryBudget, back_off},
+    retry::{RETRY_AFTER_MAX, RetryBudget, back_off},
     spec::{LoadSpec, RetrySpec},
     stats::WorkloadStats,
     trace_context::{ATTEMPT, Sampler},
     user_tracker::UserTracker,
 };
-
-/// Upper bound on a retry delay requested by the system.
-pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
 /// A scheduled operation.
 #[derive(Clone, Debug)]

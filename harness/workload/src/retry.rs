@@ -11,6 +11,8 @@ use rand_chacha::ChaCha8Rng;
 
 use crate::spec::RetrySpec;
 
+/// Upper bound on a retry delay requested by the system.
+pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 /// Cap on the balance, in seconds of the budget's rate (at least one retry). It bounds retry bursts.
 const BALANCE_MAX_S: f64 = 10.0;
 
@@ -31,8 +33,7 @@ impl RetrySpec {
     /// Returns the longest pause before a retry, including one that the system asks for, in milliseconds.
     #[must_use]
     pub const fn backoff_max_ms(&self) -> u64 {
-        self.cap_ms
-            .saturating_add(crate::engine::RETRY_AFTER_MAX.as_secs() * 1000)
+        self.cap_ms.saturating_add(RETRY_AFTER_MAX.as_secs() * 1000)
     }
 }
 

@@ -18,7 +18,7 @@ use super::{
     faults::{ClientFault, ClientFaults},
     traffic::Traffic,
 };
-use crate::{RetrySpec, back_off, client::CallFailure, engine::RETRY_AFTER_MAX};
+use crate::{RetrySpec, back_off, client::CallFailure, retry::RETRY_AFTER_MAX};
 
 /// Reconnect backoff with full jitter, like a real client's.
 const RECONNECT: RetrySpec = RetrySpec {
