@@ -25,7 +25,7 @@ use crate::{
     evidence::Evidence,
     footprint::Footprint,
     holds::Holds,
-    network::links::Network,
+    links::Network,
     nodes::{HealError, Nodes},
     spec_error::SpecError,
 };

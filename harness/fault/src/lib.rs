@@ -17,11 +17,13 @@ mod footprint;
 mod holds;
 mod injector;
 mod leader_handoff;
+mod links;
 mod network;
 mod nodes;
 mod operation;
 mod pod;
 pub mod prelude;
+mod procedure;
 mod process;
 mod registry;
 mod resolve;
@@ -45,13 +47,15 @@ pub use firedrill_backend::BoxError;
 pub use firedrill_core::registry::inventory;
 pub use footprint::Footprint;
 pub use injector::{FaultContext, Injected, Injector, ResolvedFault};
+pub use links::LinkRules;
 pub use network::*;
 pub use nodes::{HealError, Nodes};
 pub use operation::{
     BatchSize, ExpectedOutcome, Health, HealthGate, Interrupt, InterruptAction, KillTarget, OnFailure, PartitionSides,
-    PodStep, ProcedureStep, RolloutThrottle, Trigger, interrupt_id,
+    RolloutThrottle, Trigger, interrupt_id,
 };
 pub use pod::*;
+pub use procedure::{PodStep, ProcedureStep};
 pub use process::*;
 pub use registry::{FaultSpec, RegisteredFault, all, find};
 pub use resolve::ResolveContext;

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::{
     injector::ResolvedFault,
-    operation::ProcedureStep,
+    procedure::ProcedureStep,
     resolve::ResolveContext,
     spec::{FaultKind, FaultKindInfo, Variant},
     spec_error::SpecError,

@@ -7,7 +7,7 @@ use firedrill_core::target::{Target, Topology};
 use schemars::JsonSchema;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{injector::ResolvedFault, operation::ProcedureStep, resolve::ResolveContext, spec_error::SpecError};
+use crate::{injector::ResolvedFault, procedure::ProcedureStep, resolve::ResolveContext, spec_error::SpecError};
 
 /// The category under which a fault kind is listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -4,8 +4,9 @@ use firedrill_system::{FILL_PHASES, Goal};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    operation::{JOIN_PHASES, ProcedureStep, check_node_list, goal_step},
+    operation::{check_node_list, goal_step},
     prelude::*,
+    procedure::{JOIN_PHASES, ProcedureStep},
 };
 
 goal_step! {

@@ -1,9 +1,6 @@
 //! `exec`: runs a command on nodes of an external system.
 
-use crate::{
-    operation::{CommonOptions, ProcedureStep},
-    prelude::*,
-};
+use crate::{operation::CommonOptions, prelude::*, procedure::ProcedureStep};
 
 /// Runs a command with a node's network, directory and environment, whether or not the node is running. If it fails,
 /// the run is inconclusive.

@@ -4,8 +4,9 @@ use firedrill_system::{DRAIN_PHASES, Goal};
 
 use super::PLACEMENT_OPERATION;
 use crate::{
-    operation::{LEAVE_PHASES, ProcedureStep, check_node_list, goal_step, groups_held_by},
+    operation::{check_node_list, goal_step, groups_held_by},
     prelude::*,
+    procedure::{LEAVE_PHASES, ProcedureStep},
 };
 
 goal_step! {

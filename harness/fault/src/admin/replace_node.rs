@@ -2,8 +2,9 @@
 
 use super::add_nodes::unused_spare;
 use crate::{
-    operation::{JOIN_PHASES, ProcedureStep, operation_step},
+    operation::operation_step,
     prelude::*,
+    procedure::{JOIN_PHASES, ProcedureStep},
 };
 
 operation_step! {

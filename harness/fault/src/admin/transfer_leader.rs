@@ -3,8 +3,9 @@
 use firedrill_core::target::ShardRef;
 
 use crate::{
-    operation::{ProcedureStep, SWITCHOVER_PHASES, check_shard, operation_step},
+    operation::{check_shard, operation_step},
     prelude::*,
+    procedure::{ProcedureStep, SWITCHOVER_PHASES},
 };
 
 operation_step! {

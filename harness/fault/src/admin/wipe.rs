@@ -2,10 +2,7 @@
 
 use firedrill_system::WipeOutcome;
 
-use crate::{
-    operation::{ProcedureStep, check_node_target},
-    prelude::*,
-};
+use crate::{operation::check_node_target, prelude::*, procedure::ProcedureStep};
 
 /// Maximum wait for the wipe to be allowed. Groups that the node led must first elect a new leader.
 const WIPE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);

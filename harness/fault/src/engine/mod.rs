@@ -28,7 +28,7 @@ use status_snapshot::{REFRESH_LEAD, StatusSnapshot};
 use crate::{
     footprint::Footprint,
     injector::{FaultContext, ResolvedFault, Shared},
-    network::{LinkRules, links::Network},
+    links::{LinkRules, Network},
     nodes::Nodes,
     registry::FaultSpec,
     resolve::ResolveContext,

@@ -5,16 +5,13 @@ mod connections;
 mod delay;
 mod dns;
 mod duplicate;
-mod error;
 mod flap;
 mod isolate;
-pub(crate) mod links;
 mod loss;
 mod partition;
 mod reorder;
 mod reset;
 mod rules;
-mod tally;
 mod until_repaired;
 
 pub use bandwidth::Bandwidth;
@@ -29,10 +26,3 @@ pub use partition::Partition;
 pub use reorder::Reorder;
 pub use reset::Reset;
 pub use until_repaired::{OperatorAccess, UntilRepaired};
-
-use std::collections::BTreeMap;
-
-use firedrill_backend::{Direction, LinkId, LinkRule};
-
-/// Link rules by link and direction.
-pub type LinkRules = BTreeMap<(LinkId, Direction), LinkRule>;

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use firedrill_backend::{Direction, Endpoint, LinkId};
 use firedrill_core::history::{FaultScope, Unreachable};
 
-use super::LinkRules;
-use crate::prelude::*;
+use crate::{links::LinkRules, prelude::*};
 
 /// Applies link rules until the heal.
 pub(super) struct SetRules(pub(super) LinkRules);

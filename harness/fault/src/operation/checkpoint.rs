@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     error::CheckpointError,
-    procedure::ProcedureStep,
     state::{BackupCheckpoint, RestoreCheckpoint, RolloutCheckpoint},
 };
+use crate::procedure::ProcedureStep;
 
 /// The persisted state of an operation. The latest checkpoint wins.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -13,7 +13,7 @@
 //! - `interrupt`: the interrupt's trigger.
 //! - `watcher`: the controller for operations that the system runs.
 //! - `rollout`, `rollout_controller`, `node_restart`, `health_gate`: rollouts, which the harness drives.
-//! - `procedure`, `procedure_controller`: membership changes, switchovers and commands on external systems.
+//! - `procedure_controller`: membership changes, switchovers and commands on external systems.
 //! - `pod_steps`: the steps of a procedure that Kubernetes carries out.
 //! - `rollout_tracking`: registers a rollout with the system.
 //! - `backup_controller`, `restore_controller`: the controllers for backups and restores.
@@ -34,7 +34,6 @@ mod interrupt;
 mod node_restart;
 mod plan;
 mod pod_steps;
-mod procedure;
 mod procedure_controller;
 mod restore_controller;
 mod rollout;
@@ -57,8 +56,6 @@ pub use health_gate::{Health, HealthGate};
 pub use interrupt::{Interrupt, InterruptAction, KillTarget, PartitionSides, Trigger, interrupt_id};
 pub use plan::ExpectedOutcome;
 pub(crate) use plan::{CommonOptions, operation_step};
-pub(crate) use procedure::{JOIN_PHASES, LEAVE_PHASES, SWITCHOVER_PHASES};
-pub use procedure::{PodStep, ProcedureStep};
 pub use rollout::{BatchSize, OnFailure, RolloutThrottle};
 pub(crate) use rollout_options::RolloutOptions;
 pub(crate) use state::{BackupCheckpoint, RestoreCheckpoint};

@@ -8,9 +8,8 @@ use firedrill_system::Throttle;
 use super::{
     checkpoint::Checkpoint,
     interrupt::{Interrupt, InterruptAction, KillTarget},
-    procedure::ProcedureStep,
 };
-use crate::prelude::*;
+use crate::{prelude::*, procedure::ProcedureStep};
 
 /// Default operation timeout.
 const DEFAULT_TIMEOUT: HumanDuration = HumanDuration::from_secs(60);

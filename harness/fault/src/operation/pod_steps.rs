@@ -5,7 +5,8 @@ use std::time::Duration;
 use firedrill_backend::{Orchestrator, Revision};
 use firedrill_core::target::NodeName;
 
-use super::{error::ProcedureError, procedure::PodStep, procedure_controller::ProcedureController};
+use super::{error::ProcedureError, procedure_controller::ProcedureController};
+use crate::procedure::PodStep;
 
 /// Interval between polls of a rolling update.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

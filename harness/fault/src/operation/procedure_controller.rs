@@ -12,8 +12,8 @@ use firedrill_system::{Hook, HookCall, Operator};
 use super::{
     context::{Operation, OperationOutcome},
     error::ProcedureError,
-    procedure::ProcedureStep,
 };
+use crate::procedure::ProcedureStep;
 
 /// Drives one procedure.
 pub(super) struct ProcedureController {

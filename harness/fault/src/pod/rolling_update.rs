@@ -4,8 +4,9 @@ use firedrill_backend::Revision;
 
 use super::POD_OPERATION;
 use crate::{
-    operation::{PodStep, ProcedureStep, operation_step},
+    operation::operation_step,
     prelude::*,
+    procedure::{PodStep, ProcedureStep},
 };
 
 operation_step! {

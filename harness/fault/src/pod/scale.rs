@@ -2,8 +2,9 @@
 
 use super::POD_OPERATION;
 use crate::{
-    operation::{PodStep, ProcedureStep, operation_step},
+    operation::operation_step,
     prelude::*,
+    procedure::{PodStep, ProcedureStep},
 };
 
 operation_step! {

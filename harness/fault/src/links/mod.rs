@@ -1,6 +1,9 @@
 //! Applies and verifies link rules. Each link direction gets the merged rules of all active faults, so healing one
 //! fault leaves the others in effect.
 
+mod error;
+mod tally;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -15,12 +18,14 @@ use firedrill_backend::{
 };
 use firedrill_core::base::{Nanos, RunClock, lock, millis};
 
-use super::{
-    LinkRules,
+use self::{
     error::{LinkError, ProbeError},
     tally::Tally,
 };
 use crate::evidence::Evidence;
+
+/// Link rules by link and direction.
+pub type LinkRules = BTreeMap<(LinkId, Direction), LinkRule>;
 
 /// How long a probe byte must be missing, while one on an open path arrives, to count as blocked.
 const BLOCKED_AFTER: Duration = Duration::from_millis(10);
