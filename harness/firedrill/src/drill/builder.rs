@@ -3,14 +3,16 @@
 use std::{path::PathBuf, time::Duration};
 
 use firedrill_backend as backend;
-use firedrill_core::base::{HumanDuration, StopSignal};
+use firedrill_core::base::StopSignal;
 use serde_json::{Map, Value, json};
 
-use super::{Cluster, Error, Result, program, run_thread::RunThread};
-use crate::{
-    plan::{self, Plan, PlanError},
-    scenario::{self, ClientKind, Driver, SystemKind},
+use super::{
+    Cluster, Error, Result,
+    draft::{ScenarioDraft, text},
+    program,
+    run_thread::RunThread,
 };
+use crate::scenario::{self, ClientKind, SystemKind};
 
 /// Default timeout for reaching steady state.
 const STEADY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,20 +48,24 @@ const RESERVED_KEYS: [(&str, &str); 9] = [
     ("portable", "use a scenario file"),
 ];
 
-/// Rounds a duration down to the precision of scenarios.
-pub(super) fn human(duration: Duration) -> HumanDuration {
-    HumanDuration::from_millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
-}
-
-/// Formats a duration in scenario syntax.
-pub(super) fn text(duration: Duration) -> Value {
-    json!(human(duration))
-}
-
 /// Sets `key` in the map `section`. Validation reports a section that is not a map.
 pub(super) fn set(fields: &mut Map<String, Value>, section: &str, key: &str, value: Value) {
     if let Value::Object(section) = fields.entry(section).or_insert_with(|| json!({})) {
         section.insert(key.to_owned(), value);
+    }
+}
+
+impl Cluster {
+    /// Returns a builder for a cluster that runs `command`, a program and its arguments, once per node. Defaults to
+    /// three nodes. docs/your-own-system.md lists the placeholders that arguments can use.
+    pub fn command<T: Into<String>>(command: impl IntoIterator<Item = T>) -> Builder {
+        Builder::command(command.into_iter().map(Into::into).collect())
+    }
+
+    /// Returns a builder for containers of a local image, each running the image's default command. Defaults to three
+    /// nodes. Set the ports with [`Builder::listens`].
+    pub fn image(image: &str) -> Builder {
+        Builder::image(image)
     }
 }
 
@@ -289,50 +295,6 @@ impl Builder {
             placeholder_load: self.placeholder_load,
             backend: self.backend,
             command: program::command(test.as_deref(), seed),
-        })
-    }
-}
-
-/// The scenario that corresponds to a drill, without its loads and steps.
-#[derive(Clone, Debug)]
-pub(super) struct ScenarioDraft {
-    scenario: Map<String, Value>,
-    placeholder_load: Value,
-    backend: String,
-    command: String,
-}
-
-impl ScenarioDraft {
-    /// Returns the plan with these loads and steps. It is parsed and planned like a scenario file, so the same
-    /// validation applies, except that the test may yet provide the client.
-    pub(super) fn plan(&self, loads: &[Value], steps: &[Value]) -> Result<Plan> {
-        // Until the workload is known, budgets may name the class of the system's own client or that of closures.
-        let placeholders = [
-            self.placeholder_load.clone(),
-            json!({ "put": { "keys": 1 }, "rate": "1/s" }),
-            json!({ "request": {}, "rate": "1/s" }),
-        ];
-        self.plan_with(if loads.is_empty() { &placeholders } else { loads }, steps, true)
-    }
-
-    /// Like [`Self::plan`], once it is known whether the test provides the client.
-    pub(super) fn plan_with(&self, loads: &[Value], steps: &[Value], own_client: bool) -> Result<Plan> {
-        let mut scenario = self.scenario.clone();
-        scenario.insert("load".to_owned(), json!(loads));
-        scenario.insert("steps".to_owned(), json!(steps));
-        let invalid = |error: String| Error::Invalid(error);
-        let text = serde_saphyr::to_string(&scenario).map_err(|error| invalid(error.to_string()))?;
-        let driver = if own_client { Driver::Closures } else { Driver::Steps };
-        let loaded = scenario::read_with("this drill", &text, driver).map_err(|error| invalid(error.render(false)))?;
-        let plan = plan::plan(&loaded, None, &self.backend).map_err(|error| match error {
-            PlanError::Capability(_) => Error::Missing(error.to_string()),
-            PlanError::Invalid(_) => Error::Invalid(error.to_string()),
-        })?;
-        Ok(Plan {
-            // A drill has no scenario file.
-            path: String::new(),
-            command: Some(self.command.clone()),
-            ..plan
         })
     }
 }

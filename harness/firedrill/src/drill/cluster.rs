@@ -11,8 +11,8 @@ use firedrill_fault::{Delay, FaultSpec, Freeze, Isolate, Kill, Partition, PowerL
 use serde_json::{Value, json};
 
 use super::{
-    Builder, Error, Fault, LoadBuilder, Result, Traffic,
-    builder::{ScenarioDraft, human},
+    Error, Fault, Result,
+    draft::{ScenarioDraft, human},
     run_thread::RunThread,
 };
 use crate::controller::Addresses;
@@ -40,18 +40,6 @@ impl Cluster {
         }
     }
 
-    /// Returns a builder for a cluster that runs `command`, a program and its arguments, once per node. Defaults to
-    /// three nodes. docs/your-own-system.md lists the placeholders that arguments can use.
-    pub fn command<T: Into<String>>(command: impl IntoIterator<Item = T>) -> Builder {
-        Builder::command(command.into_iter().map(Into::into).collect())
-    }
-
-    /// Returns a builder for containers of a local image, each running the image's default command. Defaults to three
-    /// nodes. Set the ports with [`Builder::listens`].
-    pub fn image(image: &str) -> Builder {
-        Builder::image(image)
-    }
-
     /// Returns the addresses at which this process reaches the TCP ports of `node`, in port order, or an empty slice if
     /// the node is unknown. Network faults do not affect clients that use them; see
     /// [`Cluster::client_address`].
@@ -69,12 +57,6 @@ impl Cluster {
     #[must_use]
     pub fn dir(&self) -> &Path {
         self.run_thread.dir()
-    }
-
-    /// Returns a builder for the workload. The workload is open-loop: its schedule is fixed in advance and never waits
-    /// for responses. A cluster has one workload; [`LoadBuilder::and`] adds more streams to it.
-    pub fn load(&self, traffic: impl Traffic) -> LoadBuilder<'_> {
-        LoadBuilder::new(self).and(traffic)
     }
 
     /// Kills the target with SIGKILL. Healing restarts it.

@@ -9,7 +9,7 @@ use firedrill_workload::{
 };
 use serde_json::{Map, Value, json};
 
-use super::{Cluster, Error, Result, Run, builder::text};
+use super::{Cluster, Error, Result, Run, draft::text};
 
 /// A stream of operations, equivalent to one entry in a scenario's `load`.
 pub trait Traffic {
@@ -222,6 +222,14 @@ pub struct LoadBuilder<'a> {
     cluster: &'a Cluster,
     entries: Vec<Value>,
     closures: Option<Closures>,
+}
+
+impl Cluster {
+    /// Returns a builder for the workload. The workload is open-loop: its schedule is fixed in advance and never waits
+    /// for responses. A cluster has one workload; [`LoadBuilder::and`] adds more streams to it.
+    pub fn load(&self, traffic: impl Traffic) -> LoadBuilder<'_> {
+        LoadBuilder::new(self).and(traffic)
+    }
 }
 
 impl<'a> LoadBuilder<'a> {

@@ -38,6 +38,7 @@ mod container_builder;
 mod container_nodes;
 #[cfg(feature = "docker")]
 mod controller_image;
+mod draft;
 mod error;
 mod fault;
 mod interrupt;

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 use firedrill_workload::items::{Closures, Failure};
 use serde_json::{Value, json};
 
-use super::{Cluster, Error, Result, Traffic, builder::text};
+use super::{Cluster, Error, Result, Traffic, draft::text};
 
 /// A stream of operations that the test's own closure performs. It runs on any cluster, which then needs no client,
 /// and cannot be combined with other streams.
