@@ -13,6 +13,8 @@ pub mod disk;
 pub mod dns;
 #[cfg(feature = "docker")]
 pub mod docker;
+#[cfg(feature = "docker")]
+mod docker_api;
 mod exec;
 mod helper;
 pub mod host_load;
@@ -46,7 +48,7 @@ pub use capability::Capability;
 pub use config::BackendConfig;
 pub use connect::dial;
 #[cfg(feature = "docker")]
-pub use docker::ContainerTemplate;
+pub use docker_api::template::ContainerTemplate;
 pub use exec::ExecSpec;
 #[doc(hidden)]
 pub use firedrill_core::registry::inventory;

@@ -16,12 +16,14 @@ use bollard::{
 };
 use testcontainers::ImageExt as _;
 
-use super::{
-    engine::{self, Owner, failed},
-    image,
-    managed::{self, Containers},
+use crate::{
+    BackendError, Plane,
+    docker_api::{
+        engine::{self, Owner, failed},
+        image,
+        managed::{self, Containers},
+    },
 };
-use crate::{BackendError, Plane};
 
 /// First port of each node. Nodes have separate IP addresses, so their ports cannot conflict.
 const FIRST_PORT: u16 = 10_000;

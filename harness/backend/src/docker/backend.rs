@@ -22,17 +22,19 @@ use super::{
     addresses::{Addresses, Networks},
     collectors::Collectors,
     container::{Container, ContainerState},
-    engine::{self, Owner, REQUEST_TIMEOUT, failed},
     exec::Exec,
     guard::{self, Guard},
-    image,
     launch::{Launch, Launched},
-    managed::Containers,
 };
 use crate::{
     Backend, BackendConfig, BackendError, Bypass, Commands, Direction, IsolationSpec, Limits, LinkId, LinkRule, Links,
     Network, NodeLimits, NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic,
     direct_links::find_connection,
+    docker_api::{
+        engine::{self, Owner, REQUEST_TIMEOUT, failed},
+        image,
+        managed::Containers,
+    },
     exec::{ExecSpec, empty_directory},
     journal::JournalAction,
     link_net::LinkNet,

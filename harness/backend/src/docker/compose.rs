@@ -11,12 +11,14 @@ use tokio::process::Command;
 
 use super::{
     compose_isolation::{entries, overrides},
-    engine,
-    error::{CommandError, Requirement},
     guard::{self, Guard},
 };
 use crate::{
     BackendConfig, BackendError, BoxError,
+    docker_api::{
+        engine,
+        error::{CommandError, Requirement},
+    },
     journal::{Journal, JournalAction},
     procfs::MARKER,
 };

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use serde_json::{Value, json};
 
-use super::error::IsolationError;
+use crate::docker_api::error::IsolationError;
 
 /// Returns the override file that confines `config`, the output of `compose config`, to `project`.
 /// Relative paths in `use_existing` start at `dir`.

@@ -12,8 +12,13 @@ use firedrill_core::base::RunClock;
 use tokio::sync::oneshot;
 use tokio_stream::StreamExt as _;
 
-use super::{engine::failed, image, launch::request, managed::Containers, output};
-use crate::{BackendError, ExecSpec, node::Exit, node_log::NodeLog};
+use super::{launch::request, output};
+use crate::{
+    BackendError, ExecSpec,
+    docker_api::{engine::failed, image, managed::Containers},
+    node::Exit,
+    node_log::NodeLog,
+};
 
 /// Makes the containers' names unique.
 static STARTED: AtomicU64 = AtomicU64::new(0);

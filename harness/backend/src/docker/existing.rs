@@ -27,7 +27,6 @@ use tokio::{
 use super::{
     attached_project::{AttachedProject, refuse_own},
     compose::{self, Project},
-    engine,
     external::{EventSource, ExternalContainer, NetworkState},
     external_limits,
     external_node::ExternalNode,
@@ -35,8 +34,8 @@ use super::{
 use crate::{
     Backend, BackendConfig, BackendError, Bypass, Direction, ExistingContainers, Limits, LinkId, LinkRule, Links,
     MixedLinks, Network, NodeLimits, NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport,
-    Traffic, connect::Dialer, direct_links::PeerLinks, info::CleanupReport, journal::JournalAction, link_net::LinkNet,
-    ready::until_ready,
+    Traffic, connect::Dialer, direct_links::PeerLinks, docker_api::engine, info::CleanupReport, journal::JournalAction,
+    link_net::LinkNet, ready::until_ready,
 };
 
 /// Listen address of client links.

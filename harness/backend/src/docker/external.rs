@@ -21,18 +21,12 @@ use firedrill_core::{
 };
 use tokio::{net::TcpStream, sync::broadcast};
 
-use super::{
-    addresses,
-    addresses::is_local,
-    cgroup,
-    container::Container,
-    engine::{self, REQUEST_TIMEOUT, failed},
-    guard::Guard,
-};
+use super::{addresses, addresses::is_local, cgroup, container::Container, guard::Guard};
 use crate::{
     BackendError, NodeSignal, SignalEvidence, StopPolicy,
     connect::Dialer,
     direct_links::{Filter, NodeNetwork, PacketFilter, find_connection},
+    docker_api::engine::{self, REQUEST_TIMEOUT, failed},
     journal::JournalAction,
     link_net::LinkNet,
 };

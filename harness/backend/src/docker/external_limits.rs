@@ -10,12 +10,15 @@ use serde_json::Value;
 
 use super::{
     container::Container,
-    engine::{self, REQUEST_TIMEOUT, failed, short},
     external::ExternalContainer,
     guard::Guard,
     limits::{PERIOD_US, UNLIMITED_CPU, UNLIMITED_MEMORY, cgroup_limits, memory, quota_us, unconfirmed},
 };
-use crate::{BackendError, NodeLimits, SignalEvidence, journal::JournalAction};
+use crate::{
+    BackendError, NodeLimits, SignalEvidence,
+    docker_api::engine::{self, REQUEST_TIMEOUT, failed, short},
+    journal::JournalAction,
+};
 
 /// One percent of a CPU in Docker's `NanoCpus` unit.
 const NANO_CPUS: i64 = 10_000_000;

@@ -11,9 +11,9 @@ use std::{
 
 use tokio::sync::OwnedMutexGuard;
 
-use super::engine::{self, Owner};
 use crate::{
     BackendError,
+    docker_api::engine::{self, Owner},
     journal::{Journal, JournalAction},
 };
 

@@ -18,14 +18,16 @@ use tokio::sync::broadcast;
 
 use super::{
     container::Container,
-    engine::{self, failed},
     limits,
-    managed::{Containers, Handle, RunImage},
     output::{self, Output},
 };
 use crate::{
     BackendError, NodeLimits, NodeSpec,
     connect::Dialer,
+    docker_api::{
+        engine::{self, failed},
+        managed::{Containers, Handle, RunImage},
+    },
     node_log::NodeLog,
     ready::{StartFailure, until_ready},
 };

@@ -7,8 +7,8 @@ use bollard::{
     models::{ContainerUpdateBody, HostConfig},
 };
 
-use super::{cgroup::read_cgroup_file, container::Container, engine::failed};
-use crate::{BackendError, NodeLimits};
+use super::{cgroup::read_cgroup_file, container::Container};
+use crate::{BackendError, NodeLimits, docker_api::engine::failed};
 
 /// The CFS scheduling period, in microseconds.
 pub(super) const PERIOD_US: i64 = 100_000;

@@ -2,8 +2,8 @@
 //!
 //! A node's program and directory are mounted at their host paths, and it runs as the harness's user, so its files can
 //! be handled like those of a process node. Each node has one container that holds its addresses while it is down
-//! (`addresses`) and one that runs it (`launch`), which a test may configure (`template`). testcontainers creates
-//! and removes both (`managed`). Everything carries the run's label, so it can be removed after the harness dies:
+//! (`addresses`) and one that runs it (`launch`), which a test may configure (`docker_api::template`). testcontainers creates
+//! and removes both (`docker_api::managed`). Everything carries the run's label, so it can be removed after the harness dies:
 //! immediately by `guard`, or else by the next run.
 //!
 //! The Docker engine must be on this machine, because links and fault verification access the containers' networks and
@@ -20,22 +20,16 @@ mod collectors;
 mod compose;
 mod compose_isolation;
 mod container;
-mod engine;
-mod error;
 mod exec;
 mod existing;
 mod external;
 mod external_limits;
 mod external_node;
 mod guard;
-mod image;
 mod launch;
 mod limits;
-mod managed;
 mod output;
 mod signal;
-mod template;
-mod template_rules;
 
 use std::sync::Arc;
 
@@ -43,12 +37,13 @@ pub use compose::compose_lacks;
 pub use engine::left_by;
 pub use external::{AppliedSignal, ExternalContainer};
 pub use external_limits::AppliedLimits;
-pub use template::ContainerTemplate;
-pub use template_rules::UnsupportedSetting;
 pub use testcontainers;
 
 use self::{backend::DockerBackend, existing::ExistingBackend};
-use crate::{Backend, BackendInfo, Capability, NodeKind, info::CleanupReport, journal::JournalAction};
+pub use crate::docker_api::{template::ContainerTemplate, template_rules::UnsupportedSetting};
+use crate::{
+    Backend, BackendInfo, Capability, NodeKind, docker_api::engine, info::CleanupReport, journal::JournalAction,
+};
 
 /// Registry entry of the `docker` backend.
 pub(crate) const INFO: BackendInfo = BackendInfo {

@@ -8,11 +8,11 @@ use firedrill_core::base::Nanos;
 use super::{
     cgroup::is_frozen,
     container::{Container, ContainerState},
-    engine::short,
 };
 use crate::{
     BackendError, NodeSignal, SignalEvidence,
     connect::{Dialer, all_refuse},
+    docker_api::engine::short,
 };
 
 /// Maximum wait for a signal to take effect.

@@ -41,7 +41,7 @@ trait Source: Send + Sync {
 
 /// Why the ready conditions or commands of an image failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum InitError {
+pub(crate) enum InitError {
     #[error(
         "its image needs the host port of {0}, but nodes publish no ports; start the container in the test and use \
          `Cluster::attach`"
@@ -109,7 +109,7 @@ impl ContainerTemplate {
     }
 
     /// Returns the variables that it sets.
-    pub(super) fn env(&self) -> Vec<(String, String)> {
+    pub(crate) fn env(&self) -> Vec<(String, String)> {
         let request = self.request(RunImage::default());
         request
             .env_vars()
@@ -118,12 +118,12 @@ impl ContainerTemplate {
     }
 
     /// Returns a request for `image` with the template's settings.
-    pub(super) fn request(&self, image: RunImage) -> ContainerRequest<RunImage> {
+    pub(crate) fn request(&self, image: RunImage) -> ContainerRequest<RunImage> {
         self.0.copy(image)
     }
 
     /// Runs the image's commands and waits for its ready conditions, in the order that testcontainers uses.
-    pub(super) async fn initialise(&self, container: &Handle) -> Result<(), InitError> {
+    pub(crate) async fn initialise(&self, container: &Handle) -> Result<(), InitError> {
         for command in self.0.before_ready(ContainerState::from_container(container).await?)? {
             container.exec(command).await?;
         }

@@ -30,7 +30,7 @@ const LOCAL_IMAGES: &[(&str, &str)] = &[
     ),
 ];
 /// Timeout for one Docker API request.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for checking that the engine is reachable.
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for removing a run's resources.
@@ -49,14 +49,14 @@ const COMPOSE_PROJECT: &str = "com.docker.compose.project";
 
 /// The run and system that own a container or network.
 #[derive(Clone, Debug)]
-pub(super) struct Owner {
-    pub(super) run: String,
-    pub(super) system: String,
+pub(crate) struct Owner {
+    pub(crate) run: String,
+    pub(crate) system: String,
 }
 
 impl Owner {
     /// Returns the labels for a resource of `node`, or for a shared resource if `node` is `None`.
-    pub(super) fn labels(&self, node: Option<&str>) -> Vec<(String, String)> {
+    pub(crate) fn labels(&self, node: Option<&str>) -> Vec<(String, String)> {
         let node = node.map(|node| (NODE, node));
         let own = [(RUN, self.run.as_str()), (SYSTEM, self.system.as_str())];
         let all = own.into_iter().chain(node);
@@ -64,13 +64,13 @@ impl Owner {
     }
 
     /// Returns the labels as Docker filter expressions.
-    pub(super) fn filters(&self) -> Vec<String> {
+    pub(crate) fn filters(&self) -> Vec<String> {
         let labels = self.labels(None).into_iter();
         labels.map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     /// Returns a readable resource name that is unique to the run.
-    pub(super) fn name(&self, what: &str) -> String {
+    pub(crate) fn name(&self, what: &str) -> String {
         let name = format!("firedrill-{}-{}-{what}", self.run, self.system);
         let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         name.chars().map(|c| if allowed(c) { c } else { '_' }).collect()
@@ -78,20 +78,20 @@ impl Owner {
 }
 
 /// Connects to the engine at `DOCKER_HOST`, or to the local one, and negotiates the API version.
-pub(super) async fn connect(timeout: Duration) -> Result<Docker, Error> {
+pub(crate) async fn connect(timeout: Duration) -> Result<Docker, Error> {
     let docker = Docker::connect_with_defaults()?.with_timeout(timeout);
     docker.negotiate_version().await
 }
 
 /// Returns what this machine lacks to run nodes with `images`. Blocks briefly.
-pub(super) fn missing(images: &[&str]) -> Option<String> {
+pub(crate) fn missing(images: &[&str]) -> Option<String> {
     let base = image::base();
     let images: Vec<&str> = std::iter::once(base.as_str()).chain(images.iter().copied()).collect();
     lacks(&images).map(|why| format!("the backend `docker` needs {why}"))
 }
 
 /// Returns what this machine lacks for the `existing` backend.
-pub(super) fn missing_for_existing() -> Option<String> {
+pub(crate) fn missing_for_existing() -> Option<String> {
     let command = || {
         let asked = std::process::Command::new("docker").arg("--version").output();
         let why = "the `docker` command, which restores containers if firedrill is killed; install it";
@@ -125,7 +125,7 @@ async fn check(images: &[&str]) -> Result<(), Requirement> {
 
 /// Returns the unmet requirement if this machine cannot reach the engine's containers by IP address, which links need.
 /// Returns `None` if it can, or if that is unknown.
-pub(super) async fn unreachable_reason(docker: &Docker) -> Option<Requirement> {
+pub(crate) async fn unreachable_reason(docker: &Docker) -> Option<Requirement> {
     let info = docker.info().await.ok()?;
     let place = remote_location(&info)?;
     Some(Requirement::ReachableContainers { place })
@@ -143,7 +143,7 @@ fn remote_location(info: &SystemInfo) -> Option<&'static str> {
 
 /// Runs an async check to completion on a new thread. The caller may be inside a runtime, where blocking on another
 /// runtime is not allowed.
-pub(super) fn block_on_thread<F>(check: impl FnOnce() -> F + Send) -> Result<(), Requirement>
+pub(crate) fn block_on_thread<F>(check: impl FnOnce() -> F + Send) -> Result<(), Requirement>
 where
     F: Future<Output = Result<(), Requirement>>,
 {
@@ -158,7 +158,7 @@ where
 }
 
 /// Runs `work` to completion on a new thread with its own runtime, even if the caller or its runtime goes away.
-pub(super) async fn on_own_thread<T: Send + 'static>(
+pub(crate) async fn on_own_thread<T: Send + 'static>(
     work: impl AsyncFnOnce() -> T + Send + 'static,
 ) -> Result<T, BackendError> {
     let (sender, result) = oneshot::channel();
@@ -174,12 +174,12 @@ pub(super) async fn on_own_thread<T: Send + 'static>(
 }
 
 /// Returns the label filter for the resources of a Compose project.
-pub(super) fn project(name: &str) -> String {
+pub(crate) fn project(name: &str) -> String {
     format!("{COMPOSE_PROJECT}={name}")
 }
 
 /// Returns the running container of a Compose service or of one of its replicas, if any. `own` restricts the search to one project.
-pub(super) async fn service_container(
+pub(crate) async fn service_container(
     service: &str,
     replica: Option<u64>,
     own: Option<&str>,
@@ -209,14 +209,14 @@ pub(super) async fn service_container(
 }
 
 /// Inspects an image. Returns `None` if it is not on this machine.
-pub(super) async fn local_image(docker: &Docker, name: &str) -> Result<Option<ImageInspect>, BackendError> {
+pub(crate) async fn local_image(docker: &Docker, name: &str) -> Result<Option<ImageInspect>, BackendError> {
     match docker.inspect_image(name).await {
         Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
         response => response.map(Some).map_err(failed(format!("inspect the image {name}"))),
     }
 }
 
-pub(super) fn missing_image(image: &str) -> Requirement {
+pub(crate) fn missing_image(image: &str) -> Requirement {
     let local = LOCAL_IMAGES.iter().find(|(name, _)| *name == image);
     Requirement::Image {
         image: image.to_owned(),
@@ -225,7 +225,7 @@ pub(super) fn missing_image(image: &str) -> Requirement {
 }
 
 /// Returns a function that wraps a Docker error as "failed to `what`".
-pub(super) fn failed<E: Into<BoxError>>(what: impl Into<String>) -> impl FnOnce(E) -> BackendError {
+pub(crate) fn failed<E: Into<BoxError>>(what: impl Into<String>) -> impl FnOnce(E) -> BackendError {
     let what = what.into();
     move |error| BackendError::Os {
         what,
@@ -282,7 +282,7 @@ fn describe(owned: &Resources) -> Vec<String> {
 }
 
 /// Returns the usual 12-character form of an id.
-pub(super) fn short(id: &str) -> &str {
+pub(crate) fn short(id: &str) -> &str {
     id.get(..12).unwrap_or(id)
 }
 
@@ -291,7 +291,7 @@ pub(super) fn short(id: &str) -> &str {
 ///
 /// # Errors
 /// Fails if the engine cannot be queried.
-pub(super) async fn remove_run(run: &str, system: Option<&str>, clock: RunClock) -> Result<Vec<String>, BackendError> {
+pub(crate) async fn remove_run(run: &str, system: Option<&str>, clock: RunClock) -> Result<Vec<String>, BackendError> {
     let mut labels = vec![format!("{RUN}={run}")];
     labels.extend(system.map(|system| format!("{SYSTEM}={system}")));
     remove_labelled(&labels, system.is_some(), clock).await
@@ -299,7 +299,7 @@ pub(super) async fn remove_run(run: &str, system: Option<&str>, clock: RunClock)
 
 /// Removes the resources that carry all `labels`, and returns those that remain after the timeout. `settled` means that
 /// none is still being created.
-pub(super) async fn remove_labelled(
+pub(crate) async fn remove_labelled(
     labels: &[String],
     mut settled: bool,
     clock: RunClock,
@@ -331,7 +331,7 @@ pub(super) async fn remove_labelled(
 }
 
 /// Removes the image tags in `repository`. An image with another tag stays, and so do parent layers, as a build cache.
-pub(super) async fn remove_tags(repository: &str) -> Result<(), BackendError> {
+pub(crate) async fn remove_tags(repository: &str) -> Result<(), BackendError> {
     let remove = async {
         let docker = connect(REQUEST_TIMEOUT).await?;
         let images = docker.list_images(None::<ListImagesOptions>).await?;
@@ -358,7 +358,7 @@ pub(super) async fn remove_tags(repository: &str) -> Result<(), BackendError> {
 }
 
 /// Inspects a container. Returns `None` if it no longer exists.
-pub(super) async fn inspected(docker: &Docker, id: &str) -> Result<Option<ContainerInspectResponse>, Error> {
+pub(crate) async fn inspected(docker: &Docker, id: &str) -> Result<Option<ContainerInspectResponse>, Error> {
     match docker.inspect_container(id, None::<InspectContainerOptions>).await {
         Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
         response => response.map(Some),
@@ -367,7 +367,7 @@ pub(super) async fn inspected(docker: &Docker, id: &str) -> Result<Option<Contai
 
 /// Unpauses or restarts a container that a fault froze or stopped. `since` is its start time before the fault; later
 /// changes by its owner are left alone. Succeeds if it is running or no longer exists.
-pub(super) async fn restore_container(id: &str, frozen: bool, since: Option<&str>) -> Result<(), Error> {
+pub(crate) async fn restore_container(id: &str, frozen: bool, since: Option<&str>) -> Result<(), Error> {
     let docker = connect(REQUEST_TIMEOUT).await?;
     let Some(response) = inspected(&docker, id).await? else {
         return Ok(());
@@ -389,7 +389,7 @@ pub(super) async fn restore_container(id: &str, frozen: bool, since: Option<&str
 }
 
 /// Force-removes a container and its anonymous volumes. Errors are ignored.
-pub(super) async fn remove(docker: &Docker, id: &str) {
+pub(crate) async fn remove(docker: &Docker, id: &str) {
     let options = RemoveContainerOptions {
         force: true,
         v: true,
@@ -399,7 +399,7 @@ pub(super) async fn remove(docker: &Docker, id: &str) {
 }
 
 /// Returns the harness's `uid:gid`. Containers run as this user, so that files have the same owner on both sides.
-pub(super) fn user() -> String {
+pub(crate) fn user() -> String {
     format!("{}:{}", nix::unistd::getuid(), nix::unistd::getgid())
 }
 

@@ -1,19 +1,19 @@
 //! The base image for nodes that run a host program, and diagnosis of glibc mismatches.
 
 /// The default base image. It has a C library, which is all that the bundled programs need.
-pub(super) const IMAGE: &str = "debian:bookworm-slim";
+pub(crate) const IMAGE: &str = "debian:bookworm-slim";
 /// Environment variable that overrides the base image.
 const IMAGE_VAR: &str = "FIREDRILL_BASE_IMAGE";
 
 /// Returns the base image to use.
-pub(super) fn base() -> String {
+pub(crate) fn base() -> String {
     let text = std::env::var(IMAGE_VAR).ok().filter(|name| !name.is_empty());
     text.unwrap_or_else(|| IMAGE.to_owned())
 }
 
 /// Returns a remedy if `log` shows that the program needs a newer glibc. `own` is the image configured for the system,
 /// if any.
-pub(super) fn remedy(log: &str, own: Option<&str>) -> Option<String> {
+pub(crate) fn remedy(log: &str, own: Option<&str>) -> Option<String> {
     let needed = log.split("version `GLIBC_").skip(1).filter_map(|rest| {
         let (version, rest) = rest.split_once('\'')?;
         let (major, minor) = version.split_once('.')?;

@@ -31,16 +31,16 @@ use super::engine::{self, Owner, REQUEST_TIMEOUT, failed, on_own_thread};
 use crate::BackendError;
 
 /// A container that testcontainers created.
-pub(super) type Handle = Arc<ManuallyDrop<ContainerAsync<RunImage>>>;
+pub(crate) type Handle = Arc<ManuallyDrop<ContainerAsync<RunImage>>>;
 
 /// The parts of a container request that only an image can set. It has no ready conditions, so that a node is watched
 /// from its start, and no ports, which Docker refuses in another container's network namespace.
 #[derive(Clone, Debug, Default)]
-pub(super) struct RunImage {
+pub(crate) struct RunImage {
     name: String,
     tag: String,
-    pub(super) entrypoint: Option<String>,
-    pub(super) files: Vec<CopyToContainer>,
+    pub(crate) entrypoint: Option<String>,
+    pub(crate) files: Vec<CopyToContainer>,
 }
 
 impl testcontainers::Image for RunImage {
@@ -67,10 +67,10 @@ impl testcontainers::Image for RunImage {
 
 /// An image on this machine.
 #[derive(Clone, Debug)]
-pub(super) struct LocalImage {
-    pub(super) image: RunImage,
+pub(crate) struct LocalImage {
+    pub(crate) image: RunImage,
     /// The variables that it sets.
-    pub(super) env: Vec<(String, String)>,
+    pub(crate) env: Vec<(String, String)>,
 }
 
 impl LocalImage {
@@ -93,15 +93,15 @@ impl LocalImage {
 
 /// The containers of one system, by their name within it.
 #[derive(Clone, Debug)]
-pub(super) struct Containers {
-    pub(super) docker: Docker,
-    pub(super) owner: Owner,
+pub(crate) struct Containers {
+    pub(crate) docker: Docker,
+    pub(crate) owner: Owner,
     handles: Arc<Mutex<BTreeMap<String, Handle>>>,
     images: Arc<Mutex<BTreeMap<String, LocalImage>>>,
 }
 
 impl Containers {
-    pub(super) fn new(docker: Docker, owner: Owner) -> Self {
+    pub(crate) fn new(docker: Docker, owner: Owner) -> Self {
         Self {
             docker,
             owner,
@@ -111,7 +111,7 @@ impl Containers {
     }
 
     /// Looks up an image, once per run.
-    pub(super) async fn image(&self, name: &str) -> Result<LocalImage, BackendError> {
+    pub(crate) async fn image(&self, name: &str) -> Result<LocalImage, BackendError> {
         if let Some(known) = lock(&self.images).get(name) {
             return Ok(known.clone());
         }
@@ -121,13 +121,13 @@ impl Containers {
         Ok(image)
     }
 
-    pub(super) fn get(&self, name: &str) -> Option<Handle> {
+    pub(crate) fn get(&self, name: &str) -> Option<Handle> {
         lock(&self.handles).get(name).cloned()
     }
 
     /// Creates and starts the container `name` for `node`, replacing an earlier one. `configure` runs after the
     /// request's own modifier and must select the network. `what` describes the action in errors.
-    pub(super) async fn create(
+    pub(crate) async fn create(
         &self,
         (name, node): (&str, &str),
         request: ContainerRequest<RunImage>,
@@ -166,7 +166,7 @@ impl Containers {
     }
 
     /// Removes the container `name`, if any. Errors are ignored, because teardown reports what is left.
-    pub(super) async fn remove(&self, name: &str) {
+    pub(crate) async fn remove(&self, name: &str) {
         let Some(handle) = lock(&self.handles).remove(name) else {
             return;
         };
@@ -178,7 +178,7 @@ impl Containers {
     }
 
     /// Removes all containers concurrently.
-    pub(super) async fn remove_all(&self) {
+    pub(crate) async fn remove_all(&self) {
         let names: Vec<String> = lock(&self.handles).keys().cloned().collect();
         join_all(names.iter().map(|name| self.remove(name))).await;
     }
@@ -186,7 +186,7 @@ impl Containers {
 
 /// Checks that testcontainers uses the engine that has `network`. Both follow `DOCKER_HOST`, but testcontainers may be
 /// built to read a file of properties too.
-pub(super) async fn check_same_engine(network: &str) -> Result<(), BackendError> {
+pub(crate) async fn check_same_engine(network: &str) -> Result<(), BackendError> {
     let docker = docker_client_instance().await;
     let docker = docker.map_err(failed("configure testcontainers"))?;
     let found = docker.inspect_network(network, None::<InspectNetworkOptions>).await;

@@ -6,7 +6,7 @@ use crate::{BackendError, BoxError};
 
 /// An unmet requirement. The message completes the phrase "X needs ...".
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Requirement {
+pub(crate) enum Requirement {
     #[error("a Docker engine, but none is reachable ({0}); install and start Docker, or set DOCKER_HOST to its socket")]
     Engine(#[source] Box<bollard::errors::Error>),
     #[error(
@@ -41,7 +41,7 @@ impl From<Requirement> for BackendError {
 
 /// Why a Compose project cannot be isolated from existing resources.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum IsolationError {
+pub(crate) enum IsolationError {
     #[error("Compose file format 1 cannot be isolated; move the services under a `services` key")]
     Format1,
     #[error("{}", .0.join("\n"))]
@@ -50,7 +50,7 @@ pub(super) enum IsolationError {
 
 /// Why a Compose command failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CommandError {
+pub(crate) enum CommandError {
     #[error("`{command}` timed out after {timeout:?}")]
     TimedOut { command: String, timeout: Duration },
     #[error("`{command}`: {source}")]
