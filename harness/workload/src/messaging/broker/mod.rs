@@ -31,7 +31,7 @@ use self::{
 use super::{Device, Executors, POLL_INTERVAL, Service, Source, Traffic, session_number};
 use crate::{
     Balancer, LoadSpec, ReadBackSummary, UserTrackers, WorkloadError,
-    client::{OpClient, SessionClient},
+    client::{ConnectionEvent, OpClient, SessionClient},
     engine::{Engine, Intent},
     items::ItemConfig,
 };
