@@ -210,16 +210,15 @@ mod tests {
         }
 
         #[test]
-        fn parse_never_returns_invalid_range(text in "[-0-9 a]{0,8}") {
-            if let Some(range) = Protocols::parse(&text) {
-                prop_assert!(range.least >= 1 && range.least <= range.most);
-            }
+        fn parse_accepts_exactly_the_valid_ranges(least in 0u32..5, most in 0u32..5) {
+            let parsed = Protocols::parse(&format!("{least}-{most}")).map(|range| (range.least, range.most));
+            prop_assert_eq!(parsed, (1..=most).contains(&least).then_some((least, most)));
         }
     }
 
     #[test]
     fn parse_rejects_invalid_ranges() {
-        for text in ["", "0", "2-1", "1-", "-2", "1-2-3", "+1", "99999999999"] {
+        for text in ["", "0", "2-1", "1-", "-2", "1-2-3", "+1", "a", "1 2", "99999999999"] {
             assert_eq!(Protocols::parse(text), None, "{text:?}");
         }
     }

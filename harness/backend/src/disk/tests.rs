@@ -390,9 +390,14 @@ fn power_loss_is_atomic_and_blocks_requests() {
     assert_eq!(loss.lost, [lost, Unsynced::default()]);
     let (answer_tx, answer) = std::sync::mpsc::channel();
     let second_disk = std::sync::Arc::clone(&disks[1]);
-    let writer = std::thread::spawn(move || answer_tx.send(write(&second_disk)).unwrap());
-    // The other thread gets no answer, however far it has run.
-    assert!(answer.try_recv().is_err());
+    let (started_tx, started) = std::sync::mpsc::channel();
+    let writer = std::thread::spawn(move || {
+        started_tx.send(()).unwrap();
+        answer_tx.send(write(&second_disk)).unwrap();
+    });
+    // A write that did not block would be answered long before the timeout.
+    started.recv().unwrap();
+    assert!(answer.recv_timeout(std::time::Duration::from_millis(100)).is_err());
     drop(loss);
     writer.join().unwrap();
     assert_eq!(answer.recv().unwrap(), Err(Errno::EIO));
