@@ -34,7 +34,7 @@ pub use capabilities::{
     Backups, ClientLinks, Endpoints, Leadership, Membership, OperatorTools, Releases, Sampler, Scaling, Startup,
     capabilities,
 };
-pub use command::admin_spec::{AdminSpec, INITIAL_RELEASE, Operations, Release, Role};
+pub use clients::{ClientKind, TlsSpec};
 pub use command::{
     Command, ambiguous_port, loopback_isolation, missing, missing_driver, missing_for_clock_faults, needs_namespaces,
     start_driver_alone, why_not_isolated,
@@ -43,8 +43,8 @@ pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 pub use operator::{Hook, HookCall, Operator};
 pub use spec::{
-    CommandSpec, DiskKind, DriverNetwork, DriverSpec, Isolation, Lifecycle, RegisteredSpec, SystemKind, SystemSpec,
-    TlsSpec,
+    AdminSpec, CommandSpec, DiskKind, DriverNetwork, DriverSpec, GuaranteeEntry, INITIAL_RELEASE, Isolation, Lifecycle,
+    Operations, RegisteredSpec, Release, Role, SystemKind, SystemSpec,
 };
 
 use firedrill_backend::{Backend, Capability, NodeSpec};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::base::{HumanDuration, StopSignal};
-use firedrill_system::{DiskKind, DriverNetwork, Isolation, Operations, Release, Role, driver::Credentials};
+use firedrill_core::base::{HumanDuration, Name, StopSignal};
+use firedrill_system::{
+    ClientKind, DiskKind, DriverNetwork, GuaranteeEntry, Isolation, Operations, Release, Role, driver::Credentials,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
-
-use super::{client_kind::ClientKind, guarantee::GuaranteeEntry, units::Name};
 
 /// An external system: any command, started once per node.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, JsonSchema)]

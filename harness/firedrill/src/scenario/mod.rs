@@ -6,19 +6,16 @@
 //! Every error gives the file, line, column, value and remedy. Whether the machine and the build can run a scenario is
 //! checked later, during planning.
 
-mod client_kind;
 mod command;
 mod error;
 mod fault_model;
 mod files;
 mod findings;
-mod guarantee;
 mod layers;
 mod load;
 mod load_kind;
 mod locate;
 mod model;
-mod names;
 mod nodes;
 mod parser;
 mod paths;
@@ -33,19 +30,16 @@ mod step;
 mod system;
 mod units;
 
-pub use client_kind::ClientKind;
 pub use command::{CommandEntry, Ready, TlsEntry};
 pub use error::{Problem, ScenarioError};
 pub use fault_model::{Extent, FaultModel};
 pub use files::{PRESETS_DIR, files};
 pub use findings::Findings;
-pub use guarantee::GuaranteeEntry;
 pub use load::{
     ExpectedStatus, LoadEntry, PutEntry, RampEntry, RateStep, RequestEntry, RetryEntry, Schedule, SendEntry,
 };
 pub use load_kind::{LoadContext, LoadKind, LoadOutline, LoadSettings};
 pub use model::{PortableEntry, ProfileEntry, SCALED, Scenario, TimelineEntry, VERSION};
-pub use names::UnknownName;
 pub use nodes::{NODES_MAX, Nodes};
 pub(crate) use parser::options as yaml_limits;
 pub use parser::{BYTES_MAX, LoadedScenario};
@@ -60,9 +54,10 @@ pub use step::{Step, When};
 pub use system::{
     BuildSystem, NodeMain, RegisteredSystem, SystemEntry, SystemInfo, SystemKind, SystemSettings, Systems,
 };
-pub use units::{Name, Size};
+pub use units::Size;
 
 pub use firedrill_core::{
-    base::{RATE_MAX, Rate},
+    base::{Name, RATE_MAX, Rate, UnknownName},
     plan::{CheckSelection, Confidence, Expect, Incident, Milestone, Scope, Settle, SteadyState, Validity, WhenEvent},
 };
+pub use firedrill_system::{ClientKind, GuaranteeEntry};

@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{fault_model::FaultModel, load::LoadEntry, step::Step, system::SystemEntry, units::Name};
+use super::{Name, fault_model::FaultModel, load::LoadEntry, step::Step, system::SystemEntry};
 
 /// The version of the scenario format that this build reads.
 pub const VERSION: u32 = 2;

@@ -5,7 +5,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use super::units::Name;
+use super::Name;
 
 /// Maximum nodes per system.
 pub const NODES_MAX: usize = 15;

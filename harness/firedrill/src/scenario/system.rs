@@ -13,23 +13,20 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{HumanDuration, SettingsError, deserialize_text, parse_settings},
+    base::{HumanDuration, Name, SettingsError, UnknownName, deserialize_text, names_schema, parse_settings},
     history::Class,
     registry::{inventory, merge},
     target::{ExternalNodes, Topology, TopologyNode, group_of},
 };
-use firedrill_system::{AdminSpec, System, SystemError, SystemSpec};
+use firedrill_system::{AdminSpec, ClientKind, System, SystemError, SystemSpec};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use super::{
-    client_kind::ClientKind,
     command::CommandEntry,
     findings::Findings,
-    names::{UnknownName, names_schema},
     nodes::{NODES_MAX, Nodes},
-    units::Name,
 };
 
 /// The systems of a scenario, by name.

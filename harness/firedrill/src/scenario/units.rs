@@ -1,53 +1,12 @@
-//! Scalar types of a scenario file: names and byte sizes.
+//! Byte sizes in a scenario file.
 //!
-//! Each is parsed by a visitor, so that errors point at the value itself. [`firedrill_core::base::Rate`] works the same
+//! A size is parsed by a visitor, so that errors point at the value itself. [`firedrill_core::base::Rate`] works the same
 //! way, but is also used outside scenario files.
 
 use firedrill_core::base::InvalidValue;
 use std::{fmt, str::FromStr};
 
 use firedrill_core::base::text_value;
-
-/// A name of at most 64 lower-case letters, digits and dashes, starting with a letter.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name(String);
-
-impl Name {
-    /// Returns the name as a string.
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for Name {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&self.0)
-    }
-}
-
-impl FromStr for Name {
-    type Err = InvalidValue;
-
-    fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let valid = text.len() <= 64
-            && text.starts_with(|c: char| c.is_ascii_lowercase())
-            && text
-                .chars()
-                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-        if valid {
-            return Ok(Self(text.to_owned()));
-        }
-        let shown: String = text.chars().take(64).collect();
-        Err(InvalidValue::new(
-            &shown,
-            "is not a valid name: use lower-case letters, digits and dashes, starting with a letter, \
-             at most 64 characters",
-        ))
-    }
-}
-
-text_value!(Name, "a name such as leader-kill", "Name", "^[a-z][a-z0-9-]{0,63}$");
 
 /// A number of bytes, written as `256B`, `4KiB` or `1MiB`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,6 +66,8 @@ text_value!(
 
 #[cfg(test)]
 mod tests {
+    use firedrill_core::base::Name;
+
     use super::*;
 
     #[test]

@@ -10,6 +10,7 @@ mod grpc_health;
 mod http;
 mod http1;
 mod http_body;
+mod kind;
 mod pool;
 mod redis;
 mod tcp;
@@ -31,7 +32,8 @@ use firedrill_workload::{Balancer, client::OpClient};
 /// The name of etcd's replica group.
 pub use etcd::GROUP as ETCD_GROUP;
 use http1::Http1;
-pub use tls::Tls;
+pub use kind::ClientKind;
+pub use tls::{Tls, TlsSpec};
 
 /// A node as seen by clients.
 #[derive(Clone, Debug)]

@@ -1,8 +1,12 @@
 //! TLS for the HTTP client. The server's certificate is always verified.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use firedrill_workload::client::CallFailure;
+use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio_rustls::{
     TlsConnector,
@@ -17,7 +21,18 @@ use tokio_rustls::{
 };
 
 use super::connect_error::not_connected;
-use crate::{SystemError, TlsSpec};
+use crate::SystemError;
+
+/// How the certificate of a client port is verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TlsSpec {
+    /// A PEM file of trusted certificates; `None` for the system's trust store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca: Option<PathBuf>,
+    /// The DNS name or IP address that the certificate must be valid for.
+    pub server_name: String,
+}
 
 /// The trusted roots and the name that a node's certificate must have. Cheap to clone.
 #[derive(Clone, Debug)]

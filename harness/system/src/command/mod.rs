@@ -4,14 +4,12 @@
 //! applies: kill, stop, freeze, partition, delay. Leadership is known only if the client can query it.
 //!
 //! - `driver`: starts the driver, if the system has one.
-//! - `admin_spec`: roles, hooks, releases and an operator's commands.
 //! - `layout`, `placeholders`: ports, links and command templates.
 //! - `members`: the current members and their releases, and the commands that run on them.
 //! - `network`: namespaces or proxies, and access to outside services.
 //! - `program`: reports missing programs.
 //! - `terms`: numbers the leaders of a system without terms.
 
-pub(crate) mod admin_spec;
 mod driver;
 mod layout;
 mod members;

@@ -6,7 +6,7 @@ use firedrill_core::base::lock;
 use firedrill_proto::firedrill::v1::{self as proto, ConfigureRequest, DriverFeatures};
 use serde::{Deserialize, Serialize};
 
-use crate::TlsSpec;
+use crate::clients::TlsSpec;
 
 /// Replaces a password.
 const REDACTED: &str = "[redacted]";

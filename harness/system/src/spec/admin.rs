@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::CommandSpec;
+use super::CommandSpec;
 
 /// The name of the release that the system's own `command` and `image` define, unless it sets `release`.
 pub const INITIAL_RELEASE: &str = "initial";
@@ -128,7 +128,7 @@ impl AdminSpec {
     }
 
     /// Returns whether a node that reports the version `reported`, which may be empty, can be running `release`.
-    pub(super) fn accepts_version(&self, release: &str, reported: &str) -> bool {
+    pub(crate) fn accepts_version(&self, release: &str, reported: &str) -> bool {
         let (number, reported) = (release.trim_start_matches('v'), reported.trim_start_matches('v'));
         let is_version = number.contains('.') && number.split('.').all(|part| part.parse::<u32>().is_ok());
         let implied = (is_version && !reported.is_empty()).then_some(number);

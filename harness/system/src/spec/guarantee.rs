@@ -26,7 +26,8 @@ pub enum GuaranteeEntry {
 
 impl GuaranteeEntry {
     /// Combines the `entries` of a scenario, which default to the strictest guarantee.
-    pub(crate) fn resolve(entries: Option<&[Self]>) -> Guarantee {
+    #[must_use]
+    pub fn resolve(entries: Option<&[Self]>) -> Guarantee {
         let has = |entry| entries.is_some_and(|it| it.contains(&entry));
         entries.map_or(Guarantee::STRICTEST, |_| Guarantee {
             allows_loss: has(Self::AtMostOnce) || has(Self::BestEffort),

@@ -1,5 +1,8 @@
 //! Fully resolved system specs, as stored in a plan.
 
+mod admin;
+mod guarantee;
+
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use firedrill_backend::{ContainerTemplate, NodeSpec, PodSelector};
@@ -7,7 +10,11 @@ use firedrill_core::{base::StopSignal, history::Guarantee};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{AdminSpec, driver::Credentials};
+pub use self::{
+    admin::{AdminSpec, INITIAL_RELEASE, Operations, Release, Role},
+    guarantee::GuaranteeEntry,
+};
+use crate::{clients::TlsSpec, driver::Credentials};
 
 /// One system of a plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -217,17 +224,6 @@ pub enum Isolation {
     Namespaces,
     /// Nodes share the host's network. Network faults act on TCP connections to `{address:...}`.
     Proxy,
-}
-
-/// How the certificate of a client port is verified.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TlsSpec {
-    /// A PEM file of trusted certificates; `None` for the system's trust store.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ca: Option<PathBuf>,
-    /// The DNS name or IP address that the certificate must be valid for.
-    pub server_name: String,
 }
 
 /// The kinds of emulated disk.

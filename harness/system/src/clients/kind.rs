@@ -2,12 +2,11 @@
 
 use std::borrow::Cow;
 
-use firedrill_core::base::deserialize_text;
-use firedrill_system::clients::{self, ClientInfo};
+use firedrill_core::base::{UnknownName, deserialize_text, names_schema};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::names::{UnknownName, names_schema};
+use super::{ClientInfo, all, find};
 
 /// The client that sends load to a command system, by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -43,13 +42,13 @@ impl ClientKind {
     /// Returns whether it runs `put` loads rather than `request` loads.
     #[must_use]
     pub fn stores_items(self) -> bool {
-        clients::find(self.0).is_some_and(|client| client.stores_items)
+        find(self.0).is_some_and(|client| client.stores_items)
     }
 
     /// Returns whether it can ask nodes for the leader.
     #[must_use]
     pub fn reports_leader(self) -> bool {
-        clients::find(self.0).is_some_and(|client| client.status_probe.is_some())
+        find(self.0).is_some_and(|client| client.status_probe.is_some())
     }
 }
 
@@ -57,7 +56,7 @@ impl std::str::FromStr for ClientKind {
     type Err = UnknownName;
 
     fn from_str(name: &str) -> Result<Self, UnknownName> {
-        UnknownName::find(name, clients::all().iter().map(|client| client.name)).map(Self)
+        UnknownName::find(name, all().iter().map(|client| client.name)).map(Self)
     }
 }
 
@@ -76,7 +75,7 @@ impl JsonSchema for ClientKind {
         let choice = |client: &ClientInfo| (client.name, client.description);
         names_schema(
             "The client that sends load to a command system.",
-            clients::all().iter().map(choice),
+            all().iter().map(choice),
         )
     }
 }
