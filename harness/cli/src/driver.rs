@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use firedrill::system::{
-    TlsSpec,
+    TlsEntry,
     driver::{
         Access, Credentials, DriverNode,
         conformance::{self, CheckResult},
@@ -73,10 +73,12 @@ impl LiveSystem {
                 advertised: ports,
             }
         };
-        let (ca, account) = (self.tls_ca, self.username.zip(self.password_env));
+        let ca = self.tls_ca.map(|file| file.display().to_string());
+        let server_name = self.tls_server_name;
+        let account = self.username.zip(self.password_env);
         let access = Access {
             shards: None,
-            tls: self.tls_server_name.map(|server_name| TlsSpec { ca, server_name }),
+            tls: server_name.is_some().then_some(TlsEntry { ca, server_name }),
             credentials: account.map(|(username, password_env)| Credentials { username, password_env }),
         };
         ((1..).zip(self.addresses).map(node).collect(), access)

@@ -34,7 +34,7 @@ pub use capabilities::{
     Backups, ClientLinks, Endpoints, Leadership, Membership, OperatorTools, Releases, Sampler, Scaling, Startup,
     capabilities,
 };
-pub use clients::{ClientKind, TlsSpec};
+pub use clients::{ClientKind, TlsEntry};
 pub use command::{
     Command, ambiguous_port, loopback_isolation, missing, missing_driver, missing_for_clock_faults, needs_namespaces,
     start_driver_alone, why_not_isolated,
@@ -43,8 +43,8 @@ pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 pub use operator::{Hook, HookCall, Operator};
 pub use spec::{
-    AdminSpec, CommandSpec, DiskKind, DriverNetwork, DriverSpec, GuaranteeEntry, INITIAL_RELEASE, Isolation, Lifecycle,
-    Operations, RegisteredSpec, Release, Role, SystemKind, SystemSpec,
+    CommandSpec, DiskKind, DriverNetwork, GuaranteeEntry, INITIAL_RELEASE, Isolation, Lifecycle, Operations, Ready,
+    RegisteredSpec, Release, Role, SystemKind, SystemSpec,
 };
 
 use firedrill_backend::{Backend, Capability, NodeSpec};

@@ -7,7 +7,7 @@ use firedrill_backend::Backend;
 
 use crate::SystemError;
 
-/// A command that runs on a node. See [`AdminSpec`](crate::AdminSpec) and [`Operations`](crate::Operations).
+/// A command that runs on a node. See [`CommandSpec`](crate::CommandSpec) and [`Operations`](crate::Operations).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hook<'a> {
     /// Prepares a node that has no data.

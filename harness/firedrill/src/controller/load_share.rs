@@ -34,7 +34,7 @@ pub(super) fn split(plan: &Plan, index: u16) -> (Vec<LoadSpec>, Vec<LoadShare>) 
         SystemKind::Command(it) => (
             // A driver's generators hold its sessions, and the controller keeps the schedule.
             it.generators.filter(|_| it.driver.is_none()).unwrap_or(0),
-            it.client.as_str(),
+            it.client.map_or("", firedrill_system::ClientKind::name),
             it.pods.is_some() || !it.attach.is_empty() || !it.use_existing.is_empty(),
         ),
         _ => (0, "", false),

@@ -46,7 +46,7 @@ impl Policy {
         for system in systems.iter().filter(|_| !self.any) {
             let of_command = || match &system.kind {
                 SystemKind::Command(spec) => {
-                    let operations = &spec.admin.operations;
+                    let operations = &spec.operations;
                     let commands: Vec<&[String]> = operations.commands().map(|(_, command)| command).collect();
                     spec.variants(&commands).into_iter().find_map(|mut variant| {
                         variant.env.extend(operations.join_env.clone());
@@ -112,11 +112,11 @@ impl Policy {
             return needs_any("a host path in `volumes` or `tls.ca`".to_owned());
         }
         // The caller could have any variable of the controller sent to a node.
-        if spec.driver.as_ref().is_some_and(|driver| driver.credentials.is_some()) {
+        if spec.credentials.is_some() {
             return needs_any("`credentials`".to_owned());
         }
         // A driver runs on the host, even if the nodes run in containers.
-        let driver = spec.driver.as_ref().and_then(|driver| driver.command.first());
+        let driver = spec.driver.as_ref().and_then(|driver| driver.first());
         if let Some(program) = driver.filter(|program| !self.programs.contains(program)) {
             return Some((format!("the driver `{program}`"), format!("--allow-program {program}")));
         }
@@ -224,8 +224,7 @@ mod tests {
                 kind: SystemKind::Command(CommandSpec {
                     nodes: [("n1".to_owned(), String::new())].into(),
                     command: vec!["store".to_owned()],
-                    admin: serde_saphyr::from_str(admin).unwrap(),
-                    ..CommandSpec::default()
+                    ..serde_saphyr::from_str(admin).unwrap()
                 }),
                 lifecycle: firedrill_system::Lifecycle::default(),
                 project: None,
@@ -284,17 +283,13 @@ mod tests {
         );
         assert_eq!(option(true, &|it| it.use_existing.push("db".to_owned())), "--allow-any");
         let account = r#"{ "username": "app", "password_env": "APP_PASSWORD" }"#;
-        let driver = firedrill_system::DriverSpec {
-            shards: None,
-            command: Vec::new(),
-            guarantee: firedrill_core::plan::Guarantee::STRICTEST,
-            network: firedrill_system::DriverNetwork::Host,
-            credentials: serde_json::from_str(account).unwrap(),
-        };
-        assert_eq!(option(false, &|it| it.driver = Some(driver.clone())), "--allow-any");
-        let tls = firedrill_system::TlsSpec {
+        assert_eq!(
+            option(false, &|it| it.credentials = serde_json::from_str(account).unwrap()),
+            "--allow-any"
+        );
+        let tls = firedrill_system::TlsEntry {
             ca: Some("ca.pem".into()),
-            server_name: String::new(),
+            server_name: None,
         };
         assert_eq!(option(false, &|it| it.tls = Some(tls.clone())), "--allow-any");
     }

@@ -3,7 +3,7 @@
 use firedrill_backend::{Capability, NodeKind, node_kind};
 use firedrill_core::plan::{self, Guarantee, RecordedLoad, RecordedPlan, RecordedSystem};
 use firedrill_fault::FaultSpec;
-use firedrill_system::{SystemKind, SystemSpec};
+use firedrill_system::{GuaranteeEntry, Ready, SystemKind, SystemSpec};
 use firedrill_workload::LoadSpec;
 use serde::{Deserialize as _, Serialize};
 use serde_json::to_value;
@@ -34,8 +34,13 @@ pub fn record(plan: &Plan) -> serde_json::Result<RecordedPlan> {
 fn record_system(system: &SystemSpec) -> serde_json::Result<RecordedSystem> {
     let (kind, ready_over_http, guarantee) = match &system.kind {
         SystemKind::Command(command) => {
-            let guarantee = command.driver.as_ref().map(|driver| driver.guarantee);
-            ("command", command.ready.starts_with("http:"), guarantee)
+            let guarantee = GuaranteeEntry::resolve(command.guarantee.as_deref());
+            let ready_over_http = matches!(command.ready, Some(Ready::Http(_)));
+            (
+                "command",
+                ready_over_http,
+                command.driver.is_some().then_some(guarantee),
+            )
         }
         SystemKind::Registered(registered) => {
             let driver = registered.settings.get("driver");

@@ -115,7 +115,7 @@ fn check_simulated(scenario: &Scenario, backend: &backend::BackendInfo) -> Resul
     };
     let program = system
         .command()
-        .and_then(|own| own.command.iter().flatten().next().or(own.image.as_ref()));
+        .and_then(|own| own.command.first().or(own.image.as_ref()));
     let what = program.map_or_else(
         || format!("is of kind {}", system.kind.name()),
         |program| format!("runs the external program `{program}`"),
@@ -234,7 +234,7 @@ pub(crate) fn check_manual_fault(fault: &FaultSpec, backend: &str, system: &dyn 
 /// Returns a backend that provides all of `missing` and can run `system`.
 fn backend_with(missing: &[Capability], system: &SystemEntry) -> Option<&'static backend::BackendInfo> {
     let own = system.command().cloned().unwrap_or_default();
-    let attaches = own.attach.is_some() || system.project.is_some();
+    let attaches = !own.attach.is_empty() || system.project.is_some();
     backend::ALL.iter().find(|backend| {
         !backend.is_virtual()
             && (backend.nodes == NodeKind::ExistingContainers) == attaches

@@ -186,7 +186,7 @@ fn unsupported_setting(plan: &Plan, spec: &SystemSpec) -> Option<String> {
         ("egress", !command.egress.is_empty()),
         (
             "driver_network: nodes",
-            (command.driver.iter()).any(|it| it.network == system::DriverNetwork::Nodes),
+            command.driver_network == Some(system::DriverNetwork::Nodes),
         ),
     ];
     let (key, _) = settings.into_iter().find(|(_, is_set)| *is_set)?;
@@ -218,7 +218,7 @@ fn variants(plan: &Plan, spec: &SystemSpec) -> Vec<SystemSpec> {
     let steps = plan.steps.iter().filter(|it| it.system == spec.name);
     let faults = steps.map(|it| &it.fault);
     let is_used = |key: &str| faults.clone().flat_map(|it| it.procedure()).any(|it| it.runs_hook(key));
-    let operations = command.admin.operations.commands().filter(|(key, _)| is_used(key));
+    let operations = command.operations.commands().filter(|(key, _)| is_used(key));
     let steps = faults.clone().flat_map(|it| it.commands());
     let commands: Vec<&[String]> = operations.map(|(_, command)| command).chain(steps).collect();
     let variant = |command| SystemSpec {
@@ -231,7 +231,7 @@ fn variants(plan: &Plan, spec: &SystemSpec) -> Vec<SystemSpec> {
 /// Returns why an upgrade or a replacement would not do what it says. `images` is whether the backend runs images.
 fn unsupported_operation(plan: &Plan, spec: &SystemSpec, images: bool) -> Option<String> {
     let command = command(spec)?;
-    let mut releases = command.admin.releases.iter().filter(|_| !images);
+    let mut releases = command.releases.iter().filter(|_| !images);
     if let Some((name, _)) = releases.find(|(_, it)| it.image.is_some() && it.command.is_none() && it.program.is_none())
     {
         return Some(format!(

@@ -1,19 +1,11 @@
 //! Converts a scenario's systems to specs, and builds systems from those specs.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use firedrill_system::{
-    Command, CommandSpec, DriverSpec, Lifecycle, RegisteredSpec, System, SystemError, SystemKind, SystemSpec, TlsSpec,
-};
+use firedrill_system::{Command, CommandSpec, Lifecycle, RegisteredSpec, System, SystemError, SystemKind, SystemSpec};
 
 use super::error::PlanError;
-use crate::scenario::{
-    ClientKind, CommandEntry, GuaranteeEntry, Ready, Scenario, SystemEntry, SystemInfo, SystemKind as Kind,
-    SystemSettings,
-};
+use crate::scenario::{Scenario, SystemEntry, SystemInfo, SystemKind as Kind, SystemSettings};
 
 /// Builds the system that `spec` describes, without allocating or starting anything. `seed` is the run's seed.
 /// `program` overrides the executable of nodes that run in the harness's own executable.
@@ -56,7 +48,7 @@ pub(crate) fn systems(scenario: &Scenario, path: &str) -> Result<Vec<SystemSpec>
 fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str) -> Result<SystemSpec, PlanError> {
     let invalid = |reason: &dyn std::fmt::Display| PlanError::Invalid(format!("system `{name}`: {reason}"));
     let kind = if let Some(own) = system.command() {
-        SystemKind::Command(command(system, own, path))
+        SystemKind::Command(resolve_command(system, own.clone(), path))
     } else {
         let settings = system
             .registered_settings()
@@ -79,52 +71,18 @@ fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str
     })
 }
 
-fn command(system: &SystemEntry, own: &CommandEntry, path: &str) -> CommandSpec {
-    let ready = match &own.ready {
-        Some(Ready::Tcp(port)) => format!("tcp:{port}"),
-        Some(Ready::Http(path)) => format!("http:{path}"),
-        Some(Ready::Grpc(service)) => format!("grpc:{service}"),
-        None => String::new(),
-    };
-    let nodes = || system.topology().nodes.into_iter();
-    CommandSpec {
-        nodes: nodes().map(|node| (node.name, node.zone)).collect(),
-        command: own.command.clone().unwrap_or_default(),
-        image: own.image.clone(),
-        install: own.install.clone(),
-        requires: own.requires.clone().unwrap_or_default(),
-        template: None,
-        volumes: own.volumes.clone().unwrap_or_default(),
-        listens: own.listens.clone().unwrap_or_default(),
-        attach: match &own.pods {
-            Some(pods) => nodes().map(|node| (node.name, pods.port)).collect(),
-            None => own.attach.clone().unwrap_or_default(),
-        },
-        pods: own.pods.clone(),
-        generators: own.generators,
-        container_ids: BTreeMap::new(),
-        compose: own.compose.as_ref().map(|file| Path::new(path).with_file_name(file)),
-        use_existing: own.use_existing.clone().unwrap_or_default(),
-        env: own.env.clone().unwrap_or_default(),
-        ports: system.port_names(),
-        peers: own.peers.clone().unwrap_or_default(),
-        ready,
-        disk: own.disk,
-        writeback_ms: own.writeback.map(|it| it.as_millis()),
-        tls: own.tls.as_ref().map(|tls| TlsSpec {
-            ca: tls.ca.as_ref().map(|file| Path::new(path).with_file_name(file)),
-            server_name: tls.server_name.as_deref().unwrap_or("localhost").to_owned(),
-        }),
-        client: own.client.map_or("", ClientKind::name).to_owned(),
-        driver: own.driver.clone().map(|command| DriverSpec {
-            command,
-            guarantee: GuaranteeEntry::resolve(own.guarantee.as_deref()),
-            network: own.driver_network.unwrap_or_default(),
-            credentials: own.credentials.clone(),
-            shards: own.shards,
-        }),
-        isolation: own.isolation,
-        egress: own.egress.clone().unwrap_or_default(),
-        admin: system.admin_spec(),
+/// Returns the scenario's `spec` with the nodes of `system`, and with paths that are relative to the working directory.
+fn resolve_command(system: &SystemEntry, mut spec: CommandSpec, scenario_path: &str) -> CommandSpec {
+    let nodes = system.topology().nodes.into_iter();
+    spec.nodes = nodes.map(|node| (node.name, node.zone)).collect();
+    spec.spares = system.spare_names().into_iter().collect();
+    spec.release.clone_from(&system.release);
+    if let Some(pods) = &spec.pods {
+        spec.attach = spec.nodes.keys().map(|node| (node.clone(), pods.port)).collect();
     }
+    let ca = spec.tls.as_mut().and_then(|tls| tls.ca.as_mut());
+    for file in spec.compose.iter_mut().chain(ca) {
+        *file = Path::new(scenario_path).with_file_name(&*file).display().to_string();
+    }
+    spec
 }

@@ -95,7 +95,7 @@ fn kind_text(system: &SystemSpec) -> String {
             };
             let nodes = spec.nodes.len();
             if let Some(file) = &spec.compose {
-                return format!("command, {nodes} services of {}", file.display());
+                return format!("command, {nodes} services of {file}");
             }
             if let Some(pods) = &spec.pods {
                 return format!("command, {nodes} nodes, existing pods with `{}`", pods.selector);
@@ -104,7 +104,7 @@ fn kind_text(system: &SystemSpec) -> String {
                 return format!("command, {nodes} existing containers");
             }
             let first = spec.nodes.keys().next().map_or("", String::as_str);
-            let spec = spec.of_node(first, spec.admin.first_release());
+            let spec = spec.of_node(first, spec.first_release());
             if let (Some(image), []) = (&spec.image, spec.command.as_slice()) {
                 return format!("command, {nodes} nodes{disk}, image {image}");
             }

@@ -6,7 +6,6 @@
 //! Every error gives the file, line, column, value and remedy. Whether the machine and the build can run a scenario is
 //! checked later, during planning.
 
-mod command;
 mod error;
 mod fault_model;
 mod files;
@@ -30,7 +29,6 @@ mod step;
 mod system;
 mod units;
 
-pub use command::{CommandEntry, Ready, TlsEntry};
 pub use error::{Problem, ScenarioError};
 pub use fault_model::{Extent, FaultModel};
 pub use files::{PRESETS_DIR, files};
@@ -60,4 +58,4 @@ pub use firedrill_core::{
     base::{Name, RATE_MAX, Rate, UnknownName},
     plan::{CheckSelection, Confidence, Expect, Incident, Milestone, Scope, Settle, SteadyState, Validity, WhenEvent},
 };
-pub use firedrill_system::{ClientKind, GuaranteeEntry};
+pub use firedrill_system::{ClientKind, CommandSpec, GuaranteeEntry, Ready, TlsEntry};

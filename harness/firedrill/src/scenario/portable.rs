@@ -86,8 +86,12 @@ impl LoadedScenario {
                     "{name} needs {min_nodes} nodes, but {system} has {nodes}"
                 )));
             }
-            let admin = entry.map(|it| it.admin_spec()).unwrap_or_default();
-            substitute(&mut steps, "$release", admin.first_release());
+            let release = entry.and_then(|it| it.release);
+            substitute(
+                &mut steps,
+                "$release",
+                release.as_deref().unwrap_or(firedrill_system::INITIAL_RELEASE),
+            );
             if let Some(spare) = spares.first() {
                 substitute(&mut steps, "$spare", spare);
             }

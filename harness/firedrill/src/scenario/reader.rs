@@ -92,8 +92,8 @@ mod tests {
             );
             let loaded = read("x.yaml", &text).unwrap_or_else(|error| panic!("{error}"));
             let own = loaded.scenario.system.unwrap().command().unwrap().clone();
-            assert_eq!(own.command.unwrap(), ["web", argument]);
-            assert!(own.releases.unwrap().contains_key(release));
+            assert_eq!(own.command, ["web", argument]);
+            assert!(own.releases.contains_key(release));
         }
     }
 }

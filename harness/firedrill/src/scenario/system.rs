@@ -18,13 +18,12 @@ use firedrill_core::{
     registry::{inventory, merge},
     target::{ExternalNodes, Topology, TopologyNode, group_of},
 };
-use firedrill_system::{AdminSpec, ClientKind, System, SystemError, SystemSpec};
+use firedrill_system::{ClientKind, CommandSpec, System, SystemError, SystemSpec};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use super::{
-    command::CommandEntry,
     findings::Findings,
     nodes::{NODES_MAX, Nodes},
 };
@@ -67,6 +66,9 @@ pub struct SystemEntry {
     own: KindKeys,
 }
 
+/// Maximum shards of a system of kind command. Each node is asked for the status of each shard.
+pub(super) const SHARDS_MAX: u32 = 16;
+
 /// The keys that all kinds accept.
 const COMMON_KEYS: &[&str] = &[
     "kind",
@@ -85,9 +87,14 @@ impl SystemEntry {
         self.own.parsed.get_or_init(parse).as_ref()
     }
 
-    /// Returns the settings of a system of kind command.
+    /// Returns whether the scenario gives `key`, one of the keys of the system's kind, a value. An empty list is a value.
+    pub(super) fn sets(&self, key: &str) -> bool {
+        self.own.keys.get(key).is_some_and(|value| !value.is_null())
+    }
+
+    /// Returns the settings of a system of kind command as they are written, without the fields that the planner sets.
     #[must_use]
-    pub fn command(&self) -> Option<&CommandEntry> {
+    pub fn command(&self) -> Option<&CommandSpec> {
         match self.kind_settings()? {
             KindSettings::Command(command) => Some(command),
             KindSettings::Registered(_) => None,
@@ -132,23 +139,29 @@ impl SystemEntry {
     pub fn topology(&self) -> Topology {
         match self.registered_settings() {
             Some(settings) => settings.topology(self),
-            None if self.kind == SystemKind::Command => Topology {
-                releases: self.admin_spec().release_names(),
-                groups: (0..self
-                    .command()
-                    .and_then(|it| it.shards)
-                    .unwrap_or(0)
-                    .min(CommandEntry::SHARDS_MAX))
-                    .map(|shard| (group_of(shard), self.all_nodes().names().into_iter().collect()))
-                    .collect(),
-                external: Some(ExternalNodes {
-                    spares: self.spare_names().into_iter().collect(),
-                    ..ExternalNodes::default()
-                }),
-                ..self.topology_of([self.all_nodes().names(), self.spare_names()].concat())
-            },
+            None if self.kind == SystemKind::Command => self.command_topology(),
             // The settings of a registered kind are invalid, which validation reports.
             None => self.topology_of(Nodes::Count(1).names()),
+        }
+    }
+
+    fn command_topology(&self) -> Topology {
+        let spec = CommandSpec {
+            release: self.release.clone(),
+            ..self.command().cloned().unwrap_or_default()
+        };
+        let (nodes, spares) = (self.all_nodes().names(), self.spare_names());
+        let shards = 0..spec.shards.unwrap_or(0).min(SHARDS_MAX);
+        Topology {
+            releases: spec.release_names(),
+            groups: shards
+                .map(|shard| (group_of(shard), nodes.iter().cloned().collect()))
+                .collect(),
+            external: Some(ExternalNodes {
+                spares: spares.iter().cloned().collect(),
+                ..ExternalNodes::default()
+            }),
+            ..self.topology_of([nodes, spares].concat())
         }
     }
 
@@ -158,19 +171,6 @@ impl SystemEntry {
         let numbers = self.all_nodes().count().saturating_add(1)..=NODES_MAX;
         let numbers = numbers.zip(0..self.spares.unwrap_or(0));
         numbers.map(|(number, _)| format!("n{number}")).collect()
-    }
-
-    pub(crate) fn admin_spec(&self) -> AdminSpec {
-        let own = self.command().cloned().unwrap_or_default();
-        AdminSpec {
-            roles: own.roles.unwrap_or_default(),
-            init: own.init.unwrap_or_default(),
-            setup: own.setup.unwrap_or_default(),
-            releases: own.releases.unwrap_or_default(),
-            release: self.release.clone(),
-            spares: self.spare_names().into_iter().collect(),
-            operations: own.operations.unwrap_or_default(),
-        }
     }
 
     /// Returns a topology of the nodes called `names`, assigned to the zones round-robin.
@@ -194,10 +194,11 @@ impl SystemEntry {
     /// Returns the names of the ports that each node listens on. Defaults to `client`.
     #[must_use]
     pub fn port_names(&self) -> Vec<String> {
-        match self.command().map(|own| (&own.ports, &own.listens)) {
-            Some((Some(ports), _)) if !ports.is_empty() => ports.iter().map(ToString::to_string).collect(),
-            Some((_, Some(listens))) => listens.keys().cloned().collect(),
-            _ => vec!["client".to_owned()],
+        match self.command() {
+            // Validation reports that `listens: {}` lacks the port `client`.
+            Some(own) if self.sets("listens") && own.listens.is_empty() && own.ports.is_empty() => Vec::new(),
+            Some(own) => own.port_names(),
+            None => CommandSpec::default().port_names(),
         }
     }
 }
@@ -363,7 +364,7 @@ impl SystemKind {
     fn properties(self, generator: &mut SchemaGenerator) -> Map<String, Value> {
         let schema = match self.registered() {
             Some(system) => (system.schema)(generator),
-            None => CommandEntry::json_schema(generator),
+            None => CommandSpec::json_schema(generator),
         };
         let properties = schema.get("properties").and_then(Value::as_object);
         properties.cloned().unwrap_or_default()
@@ -404,7 +405,7 @@ impl JsonSchema for SystemKind {
 /// The parsed keys of one kind of system.
 #[derive(Clone, Debug)]
 enum KindSettings {
-    Command(Box<CommandEntry>),
+    Command(Box<CommandSpec>),
     Registered(Arc<dyn SystemSettings>),
 }
 
@@ -472,7 +473,7 @@ fn owner(key: &str) -> Option<SystemKind> {
     kinds.find(|kind| kind.keys().iter().any(|own| own == key))
 }
 
-fn parse(kind: SystemKind, keys: Map<String, Value>) -> Result<KindSettings, SettingsError> {
+fn parse(kind: SystemKind, mut keys: Map<String, Value>) -> Result<KindSettings, SettingsError> {
     let own = kind.keys();
     if let Some(key) = keys.keys().find(|key| !own.contains(key)) {
         return Err(match owner(key) {
@@ -491,9 +492,10 @@ fn parse(kind: SystemKind, keys: Map<String, Value>) -> Result<KindSettings, Set
             ),
         });
     }
-    let keys = keys.into();
-    Ok(match kind.registered() {
-        Some(system) => KindSettings::Registered((system.parse)(&keys)?),
-        None => KindSettings::Command(parse_settings(&keys)?),
-    })
+    if let Some(system) = kind.registered() {
+        return (system.parse)(&keys.into()).map(KindSettings::Registered);
+    }
+    // `key: null` means the same as leaving the key out.
+    keys.retain(|_, value| !value.is_null());
+    parse_settings(&keys.into()).map(KindSettings::Command)
 }

@@ -70,7 +70,7 @@ impl Attached {
             return Ok(None);
         };
         let found = Self::find(api, selector).await?;
-        let expected = command.nodes.len() - command.admin.spares.len();
+        let expected = command.nodes.len() - command.spares.len();
         if found.pods.len() != expected {
             let names: Vec<&str> = found.pods.iter().map(Pod::name).take(20).collect();
             return Err(Error::new(format!(

@@ -66,7 +66,7 @@ fn unsupported_system(spec: &SystemSpec, system: &dyn System) -> Option<String> 
         return elsewhere("`stop_signal`");
     }
     let command = command(spec).filter(|it| it.pods.is_none())?;
-    let (admin, variants) = (&command.admin, command.variants(&[]));
+    let variants = command.variants(&[]);
     let mut texts = variants
         .iter()
         .flat_map(|it| it.command.iter().chain(it.env.values()))
@@ -75,10 +75,10 @@ fn unsupported_system(spec: &SystemSpec, system: &dyn System) -> Option<String> 
         ("`attach` or `compose`", !command.attach.is_empty()),
         ("`volumes`", !command.volumes.is_empty()),
         ("`disk`", command.disk.is_some()),
-        ("`spares` without `pods`", !admin.spares.is_empty()),
+        ("`spares` without `pods`", !command.spares.is_empty()),
         (
             "`init` or `setup`",
-            !admin.setup.is_empty() || command.nodes.keys().any(|it| !admin.init_of(it).is_empty()),
+            !command.setup.is_empty() || command.nodes.keys().any(|it| !command.init_of(it).is_empty()),
         ),
         (
             "`{ip}`",

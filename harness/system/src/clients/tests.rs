@@ -23,7 +23,7 @@ use tokio::{
 use tonic::transport;
 
 use super::{etcd::fake::FakeEtcd, *};
-use crate::TlsSpec;
+use crate::TlsEntry;
 
 /// Timeout for events that must happen; generous because other tests may load the machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -578,9 +578,9 @@ async fn https_verifies_the_issuer_and_the_server_name() {
     .await;
     let ca = tempfile::NamedTempFile::new().unwrap();
     let load = |name: &str| {
-        Tls::load(&TlsSpec {
-            ca: Some(ca.path().to_owned()),
-            server_name: name.to_owned(),
+        Tls::load(&TlsEntry {
+            ca: Some(ca.path().display().to_string()),
+            server_name: Some(name.to_owned()),
         })
     };
     assert!(

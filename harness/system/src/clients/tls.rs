@@ -1,11 +1,9 @@
 //! TLS for the HTTP client. The server's certificate is always verified.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 use firedrill_workload::client::CallFailure;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio_rustls::{
@@ -24,14 +22,22 @@ use super::connect_error::not_connected;
 use crate::SystemError;
 
 /// How the certificate of a client port is verified.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct TlsSpec {
-    /// A PEM file of trusted certificates; `None` for the system's trust store.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ca: Option<PathBuf>,
-    /// The DNS name or IP address that the certificate must be valid for.
-    pub server_name: String,
+pub struct TlsEntry {
+    /// A PEM file of trusted certificates, relative to the scenario file. Defaults to the system's trust store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ca: Option<String>,
+    /// The name that the certificate must be valid for, also sent as SNI and `Host`. Defaults to `localhost`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_name: Option<String>,
+}
+
+impl TlsEntry {
+    /// Returns the name that the certificate must be valid for.
+    pub(crate) fn server_name(&self) -> &str {
+        self.server_name.as_deref().unwrap_or("localhost")
+    }
 }
 
 /// The trusted roots and the name that a node's certificate must have. Cheap to clone.
@@ -43,17 +49,17 @@ pub struct Tls {
 
 impl Tls {
     /// Loads the roots. Fails if there are none, or if the server name is invalid.
-    pub(crate) fn load(spec: &TlsSpec) -> Result<Self, SystemError> {
-        let server_name = ServerName::try_from(spec.server_name.clone()).map_err(|_| {
+    pub(crate) fn load(spec: &TlsEntry) -> Result<Self, SystemError> {
+        let server_name = ServerName::try_from(spec.server_name().to_owned()).map_err(|_| {
             SystemError::Invalid(format!(
                 "`tls.server_name: {}` is invalid; write a DNS name or an IP address",
-                spec.server_name
+                spec.server_name()
             ))
         })?;
         let config = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| SystemError::failed("set up TLS", error))?
-            .with_root_certificates(roots(spec.ca.as_deref())?)
+            .with_root_certificates(roots(spec.ca.as_deref().map(Path::new))?)
             .with_no_client_auth();
         Ok(Self {
             config: Arc::new(config),

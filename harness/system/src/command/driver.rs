@@ -13,7 +13,7 @@ use super::{
     layout::{ALL_CLIENTS, CLIENT},
 };
 use crate::{
-    CommandSpec, DriverNetwork, SystemError,
+    CommandSpec, DriverNetwork, GuaranteeEntry, SystemError,
     driver::{Access, ClientSettings, Driver, DriverNode, conformance::refusing_nodes},
 };
 
@@ -25,8 +25,8 @@ const HOSTS: &str = "driver.hosts";
 fn access(spec: &CommandSpec) -> Access {
     Access {
         tls: spec.tls.clone(),
-        credentials: spec.driver.as_ref().and_then(|it| it.credentials.clone()),
-        shards: spec.driver.as_ref().and_then(|it| it.shards),
+        credentials: spec.credentials.clone(),
+        shards: spec.shards,
     }
 }
 
@@ -36,20 +36,20 @@ fn access(spec: &CommandSpec) -> Access {
 /// # Errors
 /// Fails as [`Driver::start`] does.
 pub async fn start_driver_alone(spec: &CommandSpec, log: &Path) -> Result<Option<Driver>, SystemError> {
-    let Some(driver) = &spec.driver else { return Ok(None) };
-    let (_socket, nodes) = refusing_nodes(spec.nodes.keys(), &spec.ports).map_err(SystemError::other)?;
-    Ok(Some(
-        Driver::start(&driver.command, nodes, log, &access(spec), None).await?,
-    ))
+    let Some(command) = &spec.driver else { return Ok(None) };
+    let (_socket, nodes) = refusing_nodes(spec.nodes.keys(), &spec.port_names()).map_err(SystemError::other)?;
+    Ok(Some(Driver::start(command, nodes, log, &access(spec), None).await?))
 }
 
 impl Command {
     /// Starts the driver, if the system has one. The system must be laid out.
     pub(super) async fn start_driver(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), SystemError> {
-        let Some(spec) = &self.spec.driver else { return Ok(()) };
+        let Some(command) = &self.spec.driver else {
+            return Ok(());
+        };
         let layout = self.layout_state()?;
         let mut namespace = None;
-        if spec.network == DriverNetwork::Nodes {
+        if self.spec.driver_network == Some(DriverNetwork::Nodes) {
             let unsupported = || SystemError::Invalid("`driver_network: nodes` needs namespaces".to_owned());
             let found = backend.network()?.client_namespace(ALL_CLIENTS, &dir.join(HOSTS))?;
             namespace = Some(found.ok_or_else(unsupported)?);
@@ -82,13 +82,9 @@ impl Command {
             nodes.push(node);
         }
         let access = access(&self.spec);
-        let mut driver = Driver::start(&spec.command, nodes, &dir.join(LOG), &access, namespace).await?;
+        let mut driver = Driver::start(command, nodes, &dir.join(LOG), &access, namespace).await?;
         if let Some(count) = self.spec.generators {
-            for remote in backend
-                .orchestrator()?
-                .start_drivers(&spec.command, count.into())
-                .await?
-            {
+            for remote in backend.orchestrator()?.start_drivers(command, count.into()).await? {
                 driver.add_remote(remote, &access).await?;
             }
         }
@@ -107,7 +103,7 @@ impl Command {
             timeout: Duration::from_millis(timeout_ms.unwrap_or_default()),
             set_up_timeout: set_up_timeout.unwrap_or(START_TIMEOUT),
             subscribe_timeout: set_up_timeout.unwrap_or(SUBSCRIBE_TIMEOUT),
-            guarantee: self.spec.driver.as_ref()?.guarantee,
+            guarantee: GuaranteeEntry::resolve(self.spec.guarantee.as_deref()),
         }))
     }
 }

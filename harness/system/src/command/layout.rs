@@ -11,14 +11,17 @@ use std::{
 };
 
 use firedrill_backend as backend;
-use firedrill_backend::{Backend, BoxError, Image, LinkId, NodeSpec, Plane, Ready, ReadyCheck, disk::DiskSpec};
-use firedrill_core::target::{NodeName, Topology, TopologyNode};
+use firedrill_backend::{Backend, BoxError, Image, LinkId, NodeSpec, Plane, ReadyCheck, disk::DiskSpec};
+use firedrill_core::{
+    base::HumanDuration,
+    target::{NodeName, Topology, TopologyNode},
+};
 use firedrill_workload::{RequestSpec, Route};
 
 use super::placeholders::{ClusterValues, DISK, Placeholders, Scope};
 use crate::{
-    CommandSpec, DiskKind, SystemError,
-    clients::{self, ClientNode, Tls},
+    CommandSpec, DiskKind, Ready, SystemError,
+    clients::{self, ClientInfo, ClientKind, ClientNode, Tls},
 };
 
 /// Timeout for one readiness check.
@@ -87,13 +90,14 @@ pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
             "it needs a node, and either a command, an image or ports to attach to".to_owned(),
         ));
     }
-    if !spec.ports.iter().any(|port| port == CLIENT) {
+    let ports = spec.port_names();
+    if !ports.iter().any(|port| port == CLIENT) {
         return Err(invalid(format!(
             "it needs a port called `{CLIENT}`, which receives the load"
         )));
     }
     let dummy_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-    let ports: BTreeMap<_, _> = spec.ports.iter().map(|port| (port.clone(), dummy_address)).collect();
+    let ports: BTreeMap<_, _> = ports.into_iter().map(|port| (port, dummy_address)).collect();
     let own = &Placeholders {
         node: TopologyNode {
             name: String::new(),
@@ -140,13 +144,14 @@ pub(super) async fn lay_out(
     let dir = std::path::absolute(dir).map_err(|e| failed_to("resolve the run directory", e.into()))?;
     // The load port is on the client plane; all other ports are on the peer plane.
     let plane = |port: &String| if port == CLIENT { Plane::Client } else { Plane::Peer };
-    let planes: Vec<Plane> = spec.ports.iter().map(plane).collect();
+    let ports = spec.port_names();
+    let planes: Vec<Plane> = ports.iter().map(plane).collect();
 
     let mut all = Vec::new();
     for (position, node) in topology.nodes.iter().enumerate() {
         let local = backend.network()?.reserve(&node.name, &planes).await;
         let local = local.map_err(|e| failed_to("reserve addresses", e.into()))?;
-        let mut listens: BTreeMap<String, SocketAddr> = spec.ports.iter().cloned().zip(local).collect();
+        let mut listens: BTreeMap<String, SocketAddr> = ports.iter().cloned().zip(local).collect();
         let ip = backend
             .network()?
             .node_ip(&node.name)
@@ -221,32 +226,21 @@ async fn attach(
 ) -> Result<Layout, SystemError> {
     let dummy_address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let mut layout = Layout::default();
-    for (position, node) in topology.nodes.iter().enumerate() {
+    for node in &topology.nodes {
         if let Some(id) = spec.container_ids.get(&node.name) {
             backend.existing_containers()?.select_container(&node.name, id);
         }
         let local = backend.network()?.reserve(&node.name, &[Plane::Client]).await;
         let local = local?.first().copied().unwrap_or(dummy_address);
         // Readiness checks go through the link, which follows the node if its address changes on restart.
-        let (mut address, mut dial, mut readiness) = (dummy_address, dummy_address, Ready::Started);
+        let (mut address, mut dial, mut readiness) = (dummy_address, dummy_address, backend::Ready::Started);
         if let Some(port) = spec.attach.get(&node.name) {
             address = SocketAddr::new(local.ip(), *port);
             let link = LinkId::clients(ALL_CLIENTS, &node.name);
             dial = backend.network()?.open_link(link, address).await?;
             layout.client_links.insert(node.name.clone(), dial);
-            let placeholders = Placeholders {
-                node: node.clone(),
-                index: position + 1,
-                ip: local.ip(),
-                dir: dir.to_owned(),
-                listens: BTreeMap::from([(CLIENT.to_owned(), dial)]),
-                addresses: BTreeMap::new(),
-            };
-            readiness = match ready(spec, &placeholders, dial)? {
-                // The link accepts every connection, so only a response shows that the node is up.
-                Ready::Tcp(_) => request_check("tcp", spec, &placeholders, dial)?,
-                readiness => readiness,
-            };
+            // The link accepts every connection, so even a TCP check needs a response to show that the node is up.
+            readiness = request_check(spec, &node.name, dial)?;
         }
         let ports = spec.pods.iter().flat_map(|pods| pods.ports.clone());
         let ports = ports.map(|(name, port)| (name, [SocketAddr::new(local.ip(), port); 2].into()));
@@ -311,7 +305,7 @@ fn node_spec(
             mount: disk,
             backing: placeholders.dir.join(DURABLE),
             honour_fsync: kind == DiskKind::Volatile,
-            writeback: spec.writeback_ms.map_or(WRITEBACK, Duration::from_millis),
+            writeback: spec.writeback.map_or(WRITEBACK, HumanDuration::get),
         }),
         listens: placeholders.listens.values().copied().collect(),
         ready: ready(spec, placeholders, direct)?,
@@ -344,53 +338,45 @@ fn image(name: &str, spec: &CommandSpec, scope: Scope<'_>) -> Result<Image, Syst
     })
 }
 
-/// Parses the readiness check `tcp:PORT`, `http:PATH` or `grpc:SERVICE`. The last two query the client port directly.
-fn ready(spec: &CommandSpec, placeholders: &Placeholders, client_listen: SocketAddr) -> Result<Ready, SystemError> {
-    let readiness = &spec.ready;
-    let unknown = || {
-        SystemError::Invalid(format!(
-            "invalid readiness check `{readiness}`; write tcp:PORT, http:PATH or grpc:SERVICE"
-        ))
-    };
-    let (kind, argument) = readiness.split_once(':').ok_or_else(unknown)?;
-    match kind {
-        "tcp" => placeholders
-            .listens
-            .get(argument)
-            .map(|local| Ready::Tcp(*local))
-            .ok_or_else(unknown),
-        "http" => request_check("http", spec, placeholders, client_listen),
-        "grpc" => request_check("grpc_health", spec, placeholders, client_listen),
-        _ => Err(unknown()),
-    }
-}
-
-/// Returns a readiness check that sends a request with `client`, using the text after the colon in `spec.ready` as the
-/// path.
-fn request_check(
-    client: &str,
+/// Returns a node's readiness check. An HTTP or gRPC check queries the client port directly, at `client_listen`.
+fn ready(
     spec: &CommandSpec,
     placeholders: &Placeholders,
     client_listen: SocketAddr,
-) -> Result<Ready, SystemError> {
-    let readiness = &spec.ready;
+) -> Result<backend::Ready, SystemError> {
+    let Some(Ready::Tcp(port)) = &spec.ready else {
+        return request_check(spec, &placeholders.node.name, client_listen);
+    };
+    let unknown = || {
+        SystemError::Invalid(format!(
+            "`ready` names the unknown port `{port}`; add the port to `ports`"
+        ))
+    };
+    let address = placeholders.listens.get(port.as_str()).ok_or_else(unknown)?;
+    Ok(backend::Ready::Tcp(*address))
+}
+
+/// Returns a readiness check that sends a request to `client_listen`, in the protocol of `spec.ready`.
+fn request_check(spec: &CommandSpec, node: &str, client_listen: SocketAddr) -> Result<backend::Ready, SystemError> {
+    let missing = || SystemError::Invalid("it needs a readiness check; set `ready`".to_owned());
+    let readiness = spec.ready.as_ref().ok_or_else(missing)?;
+    let (client, path) = match readiness {
+        Ready::Tcp(_) => (ClientKind::Tcp, ""),
+        Ready::Http(path) => (ClientKind::Http, path.as_str()),
+        Ready::Grpc(service) => (ClientKind::GrpcHealth, service.as_str()),
+    };
     let node = ClientNode {
-        name: placeholders.node.name.clone(),
+        name: node.to_owned(),
         address: client_listen,
         peer_address: None,
         tls: tls(spec)?,
     };
     let options = RequestSpec {
-        path: readiness
-            .split_once(':')
-            .map_or("", |(_, argument)| argument)
-            .to_owned(),
+        path: path.to_owned(),
         ..RequestSpec::default()
     };
-    let none = || SystemError::Invalid(format!("unknown client `{client}`"));
-    let client = clients::find(client).ok_or_else(none)?;
-    let client = (client.open)(vec![node], &options);
-    Ok(Ready::Check(ReadyCheck::new(
+    let client = (find_client(client)?.open)(vec![node], &options);
+    Ok(backend::Ready::Check(ReadyCheck::new(
         format!("{readiness} at {client_listen}"),
         move || {
             let client = std::sync::Arc::clone(&client);
@@ -401,6 +387,13 @@ fn request_check(
             }
         },
     )))
+}
+
+pub(super) fn find_client(kind: ClientKind) -> Result<&'static ClientInfo, SystemError> {
+    clients::find(kind.name()).ok_or_else(|| {
+        let known = Vec::from_iter(clients::all().iter().map(|client| client.name)).join(", ");
+        SystemError::Invalid(format!("unknown client `{}`; the clients are {known}", kind.name()))
+    })
 }
 
 /// Loads the TLS settings of the client port, if it has any.

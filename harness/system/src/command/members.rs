@@ -42,12 +42,12 @@ enum Stage {
 impl Members {
     pub(super) fn new(spec: &CommandSpec) -> Self {
         let member = |name| Member {
-            stage: if spec.admin.spares.contains(name) {
+            stage: if spec.spares.contains(name) {
                 Stage::Spare
             } else {
                 Stage::Active
             },
-            release: spec.admin.first_release().to_owned(),
+            release: spec.first_release().to_owned(),
             joined: None,
         };
         Self {
@@ -121,13 +121,13 @@ impl Command {
 
     /// Returns the settings of `node`, and the placeholders with which it is started.
     fn settings(&self, node: &str) -> Result<(CommandSpec, ClusterValues), SystemError> {
-        let (member, admin) = (self.member(node)?, &self.spec.admin);
+        let member = self.member(node)?;
         let mut spec = self.spec.of_node(node, &member.release);
         let Some(joined) = member.joined else {
-            return Ok((spec, self.cluster(|name| !admin.spares.contains(name), None)?));
+            return Ok((spec, self.cluster(|name| !self.spec.spares.contains(name), None)?));
         };
-        spec.command.extend(admin.operations.join_args.clone());
-        spec.env.extend(admin.operations.join_env.clone());
+        spec.command.extend(self.spec.operations.join_args.clone());
+        spec.env.extend(self.spec.operations.join_env.clone());
         Ok((spec, joined))
     }
 
@@ -142,10 +142,10 @@ impl Command {
 #[async_trait]
 impl Operator for Command {
     fn command<'a>(&'a self, hook: Hook<'a>, node: &str) -> &'a [String] {
-        let (admin, operations) = (&self.spec.admin, &self.spec.admin.operations);
+        let operations = &self.spec.operations;
         let command = match hook {
-            Hook::Init => return admin.init_of(node),
-            Hook::Setup => return &admin.setup,
+            Hook::Init => return self.spec.init_of(node),
+            Hook::Setup => return &self.spec.setup,
             Hook::Exec(command) => return command,
             Hook::Switchover => &operations.switchover,
             Hook::AddMember => &operations.add_member,
@@ -207,11 +207,11 @@ impl Releases for Command {
     }
 
     fn is_release(&self, release: &str, reported: &str) -> bool {
-        self.spec.admin.accepts_version(release, reported)
+        self.spec.accepts_version(release, reported)
     }
 
     fn resets_clients(&self, release: &str) -> Option<bool> {
-        let releases = &self.spec.admin.releases;
+        let releases = &self.spec.releases;
         let resets = releases.get(release).is_some_and(|it| it.resets_clients);
         releases.values().any(|it| it.resets_clients).then_some(resets)
     }

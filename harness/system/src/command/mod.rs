@@ -47,7 +47,7 @@ use crate::capability;
 use crate::{
     ClientLinks, CommandSpec, Endpoints, Lifecycle, Operator, Releases, Sampler, Scaling, System, SystemError,
     Unsupported, WorkloadContext,
-    clients::{self, ClientInfo, ClientNode, StatusProbe},
+    clients::{ClientInfo, ClientNode, StatusProbe},
     driver::Driver,
 };
 
@@ -82,14 +82,8 @@ impl Command {
     /// # Errors
     /// Fails if `spec` has no nodes, or names an unknown client, placeholder or port.
     pub fn new(name: &str, spec: &CommandSpec) -> Result<Self, SystemError> {
-        let client = clients::find(&spec.client);
-        if client.is_none() && !spec.client.is_empty() {
-            let known: Vec<&str> = clients::all().iter().map(|client| client.name).collect();
-            let (client, known) = (&spec.client, known.join(", "));
-            return Err(SystemError::Invalid(format!(
-                "system {name}: unknown client `{client}`; the clients are {known}"
-            )));
-        }
+        let client = spec.client.map(layout::find_client).transpose();
+        let client = client.map_err(|error| error.in_system(name))?;
         layout::check(name, spec)?;
         Ok(Self {
             name: name.to_owned(),
@@ -159,18 +153,12 @@ fn topology(spec: &CommandSpec, client: Option<&ClientInfo>) -> Topology {
             zone: zone.clone(),
         })
         .collect();
-    nodes.sort_by_key(|node| {
-        (
-            spec.admin.spares.contains(&node.name),
-            node.name.len(),
-            node.name.clone(),
-        )
-    });
+    nodes.sort_by_key(|node| (spec.spares.contains(&node.name), node.name.len(), node.name.clone()));
     let groups = if let Some(client) = client.filter(|client| client.status_probe.is_some()) {
         BTreeMap::from([(client.name.to_owned(), spec.nodes.keys().cloned().collect())])
-    } else if let Some(driver) = &spec.driver {
+    } else if spec.driver.is_some() {
         // Removed again if the driver turns out to report no roles.
-        let groups = crate::driver::groups(driver.shards).into_iter();
+        let groups = crate::driver::groups(spec.shards).into_iter();
         groups
             .map(|group| (group, spec.nodes.keys().cloned().collect()))
             .collect()
@@ -180,9 +168,9 @@ fn topology(spec: &CommandSpec, client: Option<&ClientInfo>) -> Topology {
     Topology {
         nodes,
         groups,
-        releases: spec.admin.release_names(),
+        releases: spec.release_names(),
         external: Some(ExternalNodes {
-            spares: spec.admin.spares.clone(),
+            spares: spec.spares.clone(),
             ..ExternalNodes::default()
         }),
         ..Topology::default()
@@ -212,7 +200,7 @@ impl System for Command {
             let nodes = Vec::from_iter(self.spec.nodes.keys().map(String::as_str));
             let started = backend
                 .existing_containers()?
-                .compose(file, &nodes, &self.spec.use_existing, timeout)
+                .compose(Path::new(file), &nodes, &self.spec.use_existing, timeout)
                 .await;
             started.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }
@@ -234,7 +222,7 @@ impl System for Command {
     }
 
     fn port_names(&self) -> Vec<String> {
-        let mut names = self.spec.ports.clone();
+        let mut names = self.spec.port_names();
         names.sort();
         names
     }
@@ -255,7 +243,7 @@ impl System for Command {
     }
 
     fn releases(&self) -> Result<&dyn Releases, Unsupported> {
-        match self.spec.admin.releases.is_empty() {
+        match self.spec.releases.is_empty() {
             true => Err(Unsupported::new(&self.name, "releases")),
             false => Ok(self),
         }
@@ -323,7 +311,7 @@ impl System for Command {
 
     fn extra_capabilities(&self) -> Vec<Capability> {
         let observe = (!self.topology.groups.is_empty()).then_some(capability::OBSERVE);
-        let operations = &self.spec.admin.operations;
+        let operations = &self.spec.operations;
         observe
             .into_iter()
             .chain(self.spec.driver.as_ref().map(|_| capability::SESSIONS))

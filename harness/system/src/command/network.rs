@@ -45,11 +45,7 @@ pub fn needs_namespaces(spec: &CommandSpec) -> Option<&'static str> {
     if spec.isolation == Some(Isolation::Namespaces) {
         return Some("`isolation: namespaces`");
     }
-    if spec
-        .driver
-        .as_ref()
-        .is_some_and(|it| it.network == DriverNetwork::Nodes)
-    {
+    if spec.driver_network == Some(DriverNetwork::Nodes) {
         return Some("`driver_network: nodes`");
     }
     (!spec.listens.is_empty()).then_some("`listens`")
@@ -87,7 +83,7 @@ pub(super) async fn isolation(
     Ok(Some(IsolationSpec {
         nodes,
         clients,
-        shared_loopback: spec.ports.iter().any(|port| !spec.listens.contains_key(port)),
+        shared_loopback: spec.port_names().iter().any(|port| !spec.listens.contains_key(port)),
         egress,
     }))
 }
@@ -101,11 +97,7 @@ pub async fn loopback_isolation(
     nodes: Vec<String>,
     clients: Vec<String>,
 ) -> Result<Option<IsolationSpec>, SystemError> {
-    let spec = CommandSpec {
-        ports: vec![super::layout::CLIENT.to_owned()],
-        ..CommandSpec::default()
-    };
-    isolation(&spec, nodes, clients).await
+    isolation(&CommandSpec::default(), nodes, clients).await
 }
 
 /// Returns the addresses of `target` that nodes can use: the first IPv4 address, and `::1`.

@@ -35,7 +35,7 @@ pub fn missing(spec: &SystemSpec) -> Option<String> {
     #[cfg(feature = "docker")]
     if let Some(file) = &command.compose {
         let nodes: Vec<&str> = command.nodes.keys().map(String::as_str).collect();
-        let reason = firedrill_backend::docker::compose_lacks(file, &nodes, &command.use_existing)?;
+        let reason = firedrill_backend::docker::compose_lacks(Path::new(file), &nodes, &command.use_existing)?;
         return Some(format!("system `{}` needs {reason}", spec.name));
     }
     missing_program(&spec.name, command).or_else(|| {
@@ -56,15 +56,14 @@ pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
         return None;
     };
     let driver = command.driver.as_ref()?;
-    if let Some(Err(problem)) = driver.credentials.as_ref().map(|it| it.password()) {
+    if let Some(Err(problem)) = command.credentials.as_ref().map(|it| it.password()) {
         return Some(format!("system `{}`: {problem}", spec.name));
     }
-    let program = driver.command.first()?;
+    let program = driver.first()?;
     if let Some(interpreter) = missing_interpreter(program, false) {
         return Some(format!("the driver of system `{}` needs {interpreter}", spec.name));
     }
     if let Some(script) = driver
-        .command
         .get(1)
         .filter(|it| it.ends_with(".py") && !std::path::Path::new(it).is_file())
     {
@@ -96,7 +95,7 @@ pub fn missing_for_clock_faults(spec: &SystemSpec) -> Option<String> {
         let SystemKind::Command(command) = &spec.kind else {
             return None;
         };
-        let command = &command.of_node(command.nodes.keys().next()?, command.admin.first_release());
+        let command = &command.of_node(command.nodes.keys().next()?, command.first_release());
         let describe = |name: &str| Some(format!("`{name}` {}", backend::clock::unsupported(&find(name)?)?));
         // A script may choose among several programs, so it is refused only if none of them can work.
         let executed: Option<Vec<String>> = exec_targets(command).into_iter().map(describe).collect();

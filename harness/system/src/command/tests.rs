@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use firedrill_backend::{
-    Direction, LinkId, LinkRule, NodeSignal, Ready,
+    Direction, LinkId, LinkRule, NodeSignal,
     process::testing::{ROLE, ROLE_ARGS, backend, with_timeout},
 };
 use firedrill_core::{
-    base::{RngStreams, RunClock},
+    base::{Name, RngStreams, RunClock},
     history::{Class, Event, Header, Outcome, Recorder},
 };
 use firedrill_workload::{RequestSpec, RetrySpec, ScheduleSpec};
@@ -17,8 +17,13 @@ use tokio::{
 };
 
 use super::*;
+use crate::{ClientKind, Ready, clients};
 
-fn spec(client: &str) -> CommandSpec {
+fn port(name: &str) -> Name {
+    name.parse().unwrap()
+}
+
+fn spec(client: &'static str) -> CommandSpec {
     let program = std::env::current_exe().expect("this test").display().to_string();
     let args = ROLE_ARGS.map(str::to_owned);
     CommandSpec {
@@ -28,10 +33,10 @@ fn spec(client: &str) -> CommandSpec {
             (ROLE.to_owned(), "relay {port:client} {dir}".to_owned()),
             ("PEERS".to_owned(), "{index}:{peers}".to_owned()),
         ]),
-        ports: vec!["client".to_owned(), "peer".to_owned()],
+        ports: vec![port("client"), port("peer")],
         peers: "{name}=http://{address:client}".to_owned(),
-        ready: "tcp:client".to_owned(),
-        client: client.to_owned(),
+        ready: Some(Ready::Tcp(port("client"))),
+        client: Some(ClientKind::named(client)),
         ..CommandSpec::default()
     }
 }
@@ -194,12 +199,18 @@ fn invalid_spec_is_rejected_with_remedy() {
     };
     assert_eq!(refused(&|_| {}), "");
     for (text, expected) in [
-        (refused(&|s| s.client = "pigeon".to_owned()), "the clients are tcp"),
-        (refused(&|s| s.ports = vec!["peer".to_owned()]), "called `client`"),
+        (
+            refused(&|s| s.client = Some(ClientKind::named("pigeon"))),
+            "the clients are tcp",
+        ),
+        (refused(&|s| s.ports = vec![port("peer")]), "called `client`"),
         (refused(&|s| s.command.push("{prot:x}".to_owned())), "`{prot:x}`"),
         (refused(&|s| s.peers = "{port:peer}".to_owned()), "`{port:peer}`"),
-        (refused(&|s| s.ready = "soon".to_owned()), "write tcp:PORT"),
-        (refused(&|s| s.ready = "tcp:nowhere".to_owned()), "tcp:nowhere"),
+        (refused(&|s| s.ready = None), "set `ready`"),
+        (
+            refused(&|s| s.ready = Some(Ready::Tcp(port("nowhere")))),
+            "port `nowhere`",
+        ),
         (refused(&|s| s.nodes.clear()), "needs a node"),
     ] {
         assert!(text.contains(expected), "{expected}: {text}");
@@ -219,10 +230,10 @@ fn etcd_topology_is_one_group_in_numeric_order() {
 #[tokio::test]
 async fn readiness_check_uses_configured_protocol() {
     let mut spec = spec("http");
-    spec.ready = "http:/health".to_owned();
+    spec.ready = Some(Ready::Http("/health".to_owned()));
     let (_dir, backend, system) = laid_out(&spec).await;
     let ready = system.node_spec("n1").unwrap().ready;
-    let Ready::Check(check) = ready else {
+    let firedrill_backend::Ready::Check(check) = ready else {
         panic!("{ready:?}")
     };
     assert!(with_timeout(check.attempt()).await.is_err(), "the node is not running");

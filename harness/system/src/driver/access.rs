@@ -6,7 +6,7 @@ use firedrill_core::base::lock;
 use firedrill_proto::firedrill::v1::{self as proto, ConfigureRequest, DriverFeatures};
 use serde::{Deserialize, Serialize};
 
-use crate::clients::TlsSpec;
+use crate::clients::TlsEntry;
 
 /// Replaces a password.
 const REDACTED: &str = "[redacted]";
@@ -46,7 +46,7 @@ impl Credentials {
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// Set if the client port uses TLS.
-    pub tls: Option<TlsSpec>,
+    pub tls: Option<TlsEntry>,
     /// Set if the system needs an account.
     pub credentials: Option<Credentials>,
     /// Set if the load is spread over this many replica groups.
@@ -72,12 +72,11 @@ impl Access {
             request.credentials = Some(proto::Credentials { username, password });
         }
         if let Some(tls) = &self.tls {
-            let read = |file: &std::path::Path| {
-                std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))
-            };
+            let read =
+                |file: &str| std::fs::read_to_string(file).map_err(|error| format!("cannot read {file}: {error}"));
             request.tls = Some(proto::Tls {
                 trusted_pem: tls.ca.as_deref().map(read).transpose()?.unwrap_or_default(),
-                server_name: tls.server_name.clone(),
+                server_name: tls.server_name().to_owned(),
             });
         }
         Ok(request)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::base::{Template, did_you_mean};
 
-use crate::scenario::{CommandEntry, Findings, SystemEntry};
+use crate::scenario::{CommandSpec, Findings, SystemEntry};
 
 /// Placeholders allowed in `command` and `env`.
 const COMMAND_FIELDS: &[&str] = &[
@@ -59,8 +59,8 @@ impl Templates {
     }
 }
 
-pub(super) fn commands(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
-    let (admin, mut templates) = (system.admin_spec(), Templates::new(system));
+pub(super) fn commands(system: &SystemEntry, own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
+    let mut templates = Templates::new(system);
     let mut process = |path: &str, command: &Option<Vec<String>>, env, findings: &mut Findings<'_>| {
         findings.check(
             command.as_ref().is_none_or(|it| !it.is_empty()),
@@ -74,12 +74,12 @@ pub(super) fn commands(system: &SystemEntry, own: &CommandEntry, path: &str, fin
         );
         templates.env(env, &format!("{path}.env"), findings);
     };
-    let env = own.env.clone().unwrap_or_default();
-    process(path, &own.command, &env, findings);
-    for (name, role) in &admin.roles {
+    let command = system.sets("command").then(|| own.command.clone());
+    process(path, &command, &own.env, findings);
+    for (name, role) in &own.roles {
         process(&format!("{path}.roles.{name}"), &role.command, &role.env, findings);
     }
-    for (name, release) in &admin.releases {
+    for (name, release) in &own.releases {
         process(
             &format!("{path}.releases.{name}"),
             &release.command,
@@ -87,9 +87,9 @@ pub(super) fn commands(system: &SystemEntry, own: &CommandEntry, path: &str, fin
             findings,
         );
     }
-    templates.command(&admin.init, &format!("{path}.init"), findings);
-    templates.command(&admin.setup, &format!("{path}.setup"), findings);
-    for (name, role) in &admin.roles {
+    templates.command(&own.init, &format!("{path}.init"), findings);
+    templates.command(&own.setup, &format!("{path}.setup"), findings);
+    for (name, role) in &own.roles {
         let init = role.init.as_deref().unwrap_or_default();
         templates.command(init, &format!("{path}.roles.{name}.init"), findings);
     }
@@ -99,14 +99,14 @@ pub(super) fn commands(system: &SystemEntry, own: &CommandEntry, path: &str, fin
         || "the disk is unused; put `{disk}` in `command`, `env`, `init` or `setup` as the data directory".to_owned(),
     );
     roles(system, own, path, findings);
-    if let Some(release) = &admin.release {
-        findings.check(admin.releases.contains_key(release), &format!("{path}.release"), || {
-            let hint = did_you_mean(release, admin.releases.keys().map(String::as_str));
+    if let Some(release) = &system.release {
+        findings.check(own.releases.contains_key(release), &format!("{path}.release"), || {
+            let hint = did_you_mean(release, own.releases.keys().map(String::as_str));
             format!("`releases` has no release `{release}`; {hint}")
         });
     }
-    let (operations, path) = (&admin.operations, format!("{path}.operations"));
-    let runs_image_command = own.command.is_none() && own.image.is_some();
+    let (operations, path) = (&own.operations, format!("{path}.operations"));
+    let runs_image_command = !system.sets("command") && own.image.is_some();
     findings.check(
         operations.join_args.is_empty() || !runs_image_command,
         &format!("{path}.join_args"),
@@ -124,10 +124,10 @@ pub(super) fn commands(system: &SystemEntry, own: &CommandEntry, path: &str, fin
     }
 }
 
-fn roles(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
+fn roles(system: &SystemEntry, own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
     let nodes: Vec<String> = system.topology().nodes.into_iter().map(|node| node.name).collect();
     let mut assigned = BTreeSet::new();
-    for (name, role) in own.roles.iter().flatten() {
+    for (name, role) in &own.roles {
         let path = format!("{path}.roles.{name}.nodes");
         for node in &role.nodes {
             findings.check_known(&path, "node", node, &nodes);
@@ -139,22 +139,20 @@ fn roles(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut Fi
 }
 
 /// Returns whether each node has a command or an image on every release.
-pub(super) fn every_node_can_start(system: &SystemEntry, own: &CommandEntry) -> bool {
-    let admin = system.admin_spec();
+pub(super) fn every_node_can_start(system: &SystemEntry, own: &CommandSpec) -> bool {
     let from_role = |node: &String| {
-        admin
-            .roles
+        own.roles
             .values()
             .any(|it| it.command.is_some() && it.nodes.contains(node))
     };
     let from_release = |name: &String| {
-        let release = admin.releases.get(name);
+        let release = own.releases.get(name);
         release.is_some_and(|it| it.command.is_some() || it.program.is_some() || it.image.is_some())
     };
-    own.command.is_some()
+    system.sets("command")
         || own.image.is_some()
-        || admin.release_names().iter().all(from_release)
-        || (own.roles.is_some() && system.topology().nodes.iter().all(|node| from_role(&node.name)))
+        || system.topology().releases.iter().all(from_release)
+        || (system.sets("roles") && system.topology().nodes.iter().all(|node| from_role(&node.name)))
 }
 
 /// Reports unmatched braces, unknown placeholders and unknown ports in `text`.

@@ -1,12 +1,34 @@
 //! Validates external (`command`) systems.
 
 use super::admin::{self, template};
-use crate::scenario::{ClientKind, CommandEntry, Findings, Ready, SystemEntry};
+use crate::scenario::{ClientKind, CommandSpec, Findings, Ready, SystemEntry};
 
 /// Placeholders allowed in a volume's host path.
 const VOLUME_FIELDS: &[&str] = &["name", "index", "zone", "dir"];
 /// Placeholders allowed in the `peers` template.
 const PEERS_FIELDS: &[&str] = &["name", "index", "zone", "ip", "address"];
+
+/// The keys that configure a node's container, and so conflict with containers that are configured elsewhere.
+const CONTAINER_KEYS: &[&str] = &[
+    "command",
+    "image",
+    "volumes",
+    "listens",
+    "env",
+    "roles",
+    "init",
+    "setup",
+    "releases",
+    "spares",
+    "attach",
+    "compose",
+    "operations",
+    "ports",
+    "peers",
+    "disk",
+    "isolation",
+    "egress",
+];
 
 /// Maximum generator pods per system.
 const GENERATORS_MAX: u16 = 64;
@@ -14,7 +36,7 @@ const GENERATORS_MAX: u16 = 64;
 /// Validates a system of kind command. `own_client` says that a test sends the load.
 pub(super) fn command(
     system: &SystemEntry,
-    own: &CommandEntry,
+    own: &CommandSpec,
     own_client: bool,
     path: &str,
     findings: &mut Findings<'_>,
@@ -45,39 +67,37 @@ pub(super) fn command(
         || "no port is named `client`, which receives the load; add it".to_owned(),
     );
     admin::commands(system, own, path, findings);
-    volumes(own, &format!("{path}.volumes"), findings);
+    volumes(system, own, &format!("{path}.volumes"), findings);
     // Entries for a compose file are checked once Compose has resolved it.
-    for entry in own.use_existing.iter().flatten().filter(|_| own.compose.is_none()) {
-        let mounted = own.volumes.iter().flatten().any(|(_, source)| source == entry);
+    for entry in own.use_existing.iter().filter(|_| own.compose.is_none()) {
+        let mounted = own.volumes.values().any(|source| source == entry);
         findings.check(mounted, &format!("{path}.use_existing"), || {
             format!("`{entry}` is not a host path in `volumes`; write it exactly as it is written there")
         });
     }
-    for (i, target) in own.egress.iter().flatten().enumerate() {
+    for (i, target) in own.egress.iter().enumerate() {
         let port = target.rsplit_once(':').filter(|(host, _)| !host.is_empty());
         let valid = port.is_some_and(|(_, port)| port.parse::<std::num::NonZeroU16>().is_ok());
         findings.check(valid, &format!("{path}.egress[{i}]"), || {
             format!("`{target}` is not a host and port; write it like `localhost:5432`")
         });
-        let mut own = own.listens.iter().flatten().map(|(_, own)| own.to_string());
+        let mut own = own.listens.values().map(ToString::to_string);
         let taken = port.is_some_and(|(_, port)| own.any(|own| own == port));
         findings.check(!taken, &format!("{path}.egress[{i}]"), || {
             format!("nodes listen on the port of `{target}` themselves; give them another one in `listens`")
         });
     }
     let listens = format!("{path}.listens");
-    for name in own.listens.iter().flatten().map(|(name, _)| name) {
+    for name in own.listens.keys() {
         findings.check_known(&listens, "port", name, &ports);
     }
-    if let Some(peers) = &own.peers {
-        template(peers, PEERS_FIELDS, &ports, &format!("{path}.peers"), findings);
-    }
+    template(&own.peers, PEERS_FIELDS, &ports, &format!("{path}.peers"), findings);
     if let Some(Ready::Tcp(port)) = &own.ready {
         findings.check_known(&format!("{path}.ready.tcp"), "port", port.as_str(), &ports);
     }
 }
 
-fn generators(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
+fn generators(own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
     let Some(count) = own.generators else { return };
     findings.check_range(path, count, 1..=GENERATORS_MAX);
     findings.check(own.driver.is_some() || own.tls.is_none(), path, || {
@@ -85,12 +105,12 @@ fn generators(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
     });
 }
 
-fn volumes(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
-    let has_image = own.image.is_some() || own.releases.iter().flatten().any(|(_, it)| it.image.is_some());
-    findings.check(own.volumes.is_none() || has_image, path, || {
+fn volumes(system: &SystemEntry, own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
+    let has_image = own.image.is_some() || own.releases.values().any(|it| it.image.is_some());
+    findings.check(!system.sets("volumes") || has_image, path, || {
         "`volumes` requires an image; add `image`, or remove `volumes`".to_owned()
     });
-    for (container_path, host_path) in own.volumes.iter().flatten() {
+    for (container_path, host_path) in &own.volumes {
         findings.check(container_path.starts_with('/'), path, || {
             format!("`{container_path}` is not an absolute container path; use a path such as `/data`")
         });
@@ -99,7 +119,7 @@ fn volumes(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
 }
 
 /// Validates that nodes come from exactly one source: a command or image, running containers, pods or a Compose file.
-fn attach(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
+fn attach(system: &SystemEntry, own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
     let composed = own.compose.is_some();
     findings.check(composed == own.services.is_some(), path, || {
         "`compose` needs `services` to say which services are the nodes; set both or neither".to_owned()
@@ -107,7 +127,7 @@ fn attach(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut F
     findings.check(own.services.is_none() || system.nodes.is_unspecified(), path, || {
         "`services` already lists the nodes; remove it or `nodes`".to_owned()
     });
-    if own.attach.is_none() && own.pods.is_none() && !composed {
+    if !system.sets("attach") && own.pods.is_none() && !composed {
         return findings.check(admin::every_node_can_start(system, own), path, || {
             "a system of kind command needs `command`, `image`, `compose`, `pods`, or `attach` for running containers; \
              add one"
@@ -120,27 +140,12 @@ fn attach(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut F
         (false, true) => "compose",
         (false, false) => "attach",
     };
-    let started = [
-        ("command", own.command.is_some()),
-        ("image", own.image.is_some()),
-        ("volumes", own.volumes.is_some()),
-        ("listens", own.listens.is_some()),
-        ("env", own.env.is_some()),
-        ("roles", own.roles.is_some()),
-        ("init", own.init.is_some()),
-        ("setup", own.setup.is_some()),
-        ("releases", own.releases.is_some()),
-        ("spares", system.spares.is_some() && !has_pods),
-        ("attach", own.attach.is_some() && has_pods),
-        ("compose", composed && has_pods),
-        ("operations", own.operations.is_some()),
-        ("ports", own.ports.is_some()),
-        ("peers", own.peers.is_some()),
-        ("disk", own.disk.is_some()),
-        ("isolation", own.isolation.is_some()),
-        ("egress", own.egress.is_some()),
-    ];
-    for (name, _) in started.iter().filter(|(_, given)| *given) {
+    let conflicts = |key: &&str| match *key {
+        "spares" => system.spares.is_some() && !has_pods,
+        "attach" | "compose" => system.sets(key) && has_pods,
+        _ => system.sets(key),
+    };
+    for name in CONTAINER_KEYS.iter().copied().filter(conflicts) {
         findings.add(
             &format!("{path}.{source_key}"),
             format!("with `{source_key}`, containers are configured outside the scenario; remove it or `{name}`"),
@@ -158,7 +163,7 @@ fn attach(system: &SystemEntry, own: &CommandEntry, path: &str, findings: &mut F
         );
     }
     let path = format!("{path}.attach");
-    let mut ports = own.attach.iter().flatten().map(|(node, _)| node).peekable();
+    let mut ports = own.attach.keys().peekable();
     findings.check(ports.peek().is_some(), &path, || {
         "no node receives load; list a node and its port, such as `attach: { web: 8080 }`".to_owned()
     });

@@ -3,9 +3,9 @@
 use firedrill_core::base::expr::Expr;
 
 use super::loads::classes;
-use crate::scenario::{CommandEntry, Findings, GuaranteeEntry, Scenario, SystemEntry};
+use crate::scenario::{CommandSpec, Findings, GuaranteeEntry, Scenario, SystemEntry, system::SHARDS_MAX};
 
-pub(super) fn driver(own: &CommandEntry, path: &str, findings: &mut Findings<'_>) {
+pub(super) fn driver(own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
     if let Some(command) = &own.driver {
         let path = format!("{path}.driver");
         findings.check(!command.is_empty(), &path, || {
@@ -16,7 +16,7 @@ pub(super) fn driver(own: &CommandEntry, path: &str, findings: &mut Findings<'_>
         });
     }
     if let Some(shards) = own.shards {
-        findings.check_range(&format!("{path}.shards"), shards, 1..=CommandEntry::SHARDS_MAX);
+        findings.check_range(&format!("{path}.shards"), shards, 1..=SHARDS_MAX);
     }
     let options = [
         ("driver_network", own.driver_network.is_some()),

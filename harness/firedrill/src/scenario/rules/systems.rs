@@ -124,7 +124,7 @@ fn project(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
         format!("`{project}` is not a Compose project name; use lower-case letters, digits, dashes and underscores")
     });
     if let Some(own) = system.command() {
-        findings.check(own.attach.is_some() && own.compose.is_none(), &path, || {
+        findings.check(system.sets("attach") && own.compose.is_none(), &path, || {
             "`project` names containers that already run; use it with `attach` and without `compose`".to_owned()
         });
     } else {
