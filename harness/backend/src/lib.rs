@@ -13,6 +13,8 @@ pub mod disk;
 pub mod dns;
 #[cfg(feature = "docker")]
 pub mod docker;
+#[cfg(feature = "docker")]
+mod docker_api;
 mod exec;
 mod helper;
 pub mod host_load;
@@ -46,11 +48,11 @@ pub use capability::Capability;
 pub use config::BackendConfig;
 pub use connect::dial;
 #[cfg(feature = "docker")]
-pub use docker::ContainerTemplate;
+pub use docker_api::template::ContainerTemplate;
 pub use exec::ExecSpec;
 #[doc(hidden)]
 pub use firedrill_core::registry::inventory;
-pub use info::{BackendInfo, BoxedFuture, CleanupReport, StartFuture};
+pub use info::{BackendInfo, BoxedFuture, CleanupReport, NodeKind, StartFuture};
 pub use interfaces::{Commands, ExistingContainers, FuseDisks, Limits, Pids};
 pub use isolation::{Egress, IsolationSpec};
 pub use link::SLICES_PER_S;
@@ -62,7 +64,7 @@ pub use node::{
     TearDownReport,
 };
 pub use orchestrator::{Orchestrator, PodSelector, RemoteDriver, Revision, RolloutStatus};
-pub use registry::{ALL, CONTAINERS_MISSING, find};
+pub use registry::{ALL, CONTAINERS_MISSING, DEFAULT, find, node_kind};
 pub use sweep::{SweepReport, clean_up_run, sweep};
 pub use traffic::{Bypass, Count, Effect, Traffic};
 

@@ -23,15 +23,12 @@ use crate::{
     balancer::Route,
     client::{AttemptResult, CallFailure},
     control::WorkloadControl,
-    retry::{RetryBudget, back_off},
+    retry::{RETRY_AFTER_MAX, RetryBudget, back_off},
     spec::{LoadSpec, RetrySpec},
     stats::{Unfinished, WorkloadStats},
     trace_context::{ATTEMPT, Sampler},
     user_tracker::UserTracker,
 };
-
-/// Upper bound on a retry delay requested by the system.
-pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 
 /// A scheduled operation.
 #[derive(Clone, Debug)]

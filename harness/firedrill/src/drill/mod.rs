@@ -33,9 +33,12 @@ mod cluster;
 #[cfg(feature = "docker")]
 mod container;
 #[cfg(feature = "docker")]
+mod container_builder;
+#[cfg(feature = "docker")]
 mod container_nodes;
 #[cfg(feature = "docker")]
 mod controller_image;
+mod draft;
 mod error;
 mod fault;
 mod interrupt;
