@@ -10,6 +10,7 @@
 
 pub mod checks;
 pub mod metrics;
+mod static_name;
 pub mod verdict;
 pub mod window;
 

@@ -6,9 +6,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill_analysis::checks::Verdict;
+use firedrill_analysis::{checks::Verdict, verdict::RunResult};
 use firedrill_core::base::Exit;
-use firedrill_report::{self as report, Readings, RunResult};
+use firedrill_report::{self as report, Readings};
 use serde_json::{Value, json};
 
 use crate::error::FileError;

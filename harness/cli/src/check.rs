@@ -74,7 +74,7 @@ fn check_runs(args: &Args) -> Exit {
                     exits.push(analysis.exit());
                     match args.format {
                         Format::Human => out(&report::summary(analysis, colour_out())),
-                        Format::Json => documents.extend(serde_json::to_value(report::document(analysis))),
+                        Format::Json => documents.extend(serde_json::to_value(&analysis.result)),
                         Format::Github => out(&annotations(&run, analysis)),
                     }
                 }
@@ -130,7 +130,7 @@ fn annotations(run: &Path, analysis: &RunAnalysis) -> String {
     };
     let message = format!(
         "{}: {}",
-        analysis.verdict().as_str(),
+        analysis.verdict.as_str(),
         analysis
             .reasons
             .first()

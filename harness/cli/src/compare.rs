@@ -254,9 +254,9 @@ fn readings_of(runs: impl Iterator<Item = (PathBuf, Option<String>)>) -> Ended<(
     for (run, name) in runs {
         let analysis = analyze(&run).or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
         exits.push(exit_for_truncation(&run, analysis.torn.as_deref()));
-        let mut result = report::RunResult::of(&analysis);
+        let mut result = analysis.result;
         result.scenario = name.unwrap_or(result.scenario);
-        for budget in &analysis.budgets {
+        for budget in &result.budgets {
             let names = budget
                 .exceeded_on
                 .iter()

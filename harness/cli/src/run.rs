@@ -306,7 +306,7 @@ fn is_non_empty(dir: &Path) -> bool {
 /// Returns the exit code and run.json of the run in `dir`, if it ran to completion and was analyzed.
 fn ended(dir: &Path) -> Option<(Exit, String)> {
     let run_json = std::fs::read_to_string(dir.join("run.json")).ok()?;
-    let result: firedrill_report::RunResult = serde_json::from_str(&run_json).ok()?;
+    let result: firedrill_analysis::verdict::RunResult = serde_json::from_str(&run_json).ok()?;
     Some((result.completed()?, run_json))
 }
 

@@ -17,9 +17,9 @@ pub(crate) fn run_in(dir: &Path, script: &Script) {
     recorder.finish().unwrap();
 }
 
-/// Returns the part of a run.json that a batch reads.
+/// Returns a run.json with the fields that a batch reads.
 pub(crate) fn run_json(exit: Exit, recovery: Vec<firedrill::analysis::metrics::recovery::Row>) -> String {
-    let result = firedrill_report::RunResult {
+    let result = firedrill_analysis::verdict::RunResult {
         scenario: "x".to_owned(),
         backend: "process".to_owned(),
         verdict: match exit {
@@ -28,10 +28,8 @@ pub(crate) fn run_json(exit: Exit, recovery: Vec<firedrill::analysis::metrics::r
             _ => firedrill_analysis::checks::Verdict::Unknown,
         },
         exit_code: exit.code(),
-        recovery,
-        data_loss: None,
-        data_loss_by_system: [].into(),
-        versions: [].into(),
+        rows: recovery,
+        ..Default::default()
     };
     serde_json::to_string(&result).unwrap()
 }

@@ -460,13 +460,13 @@ mod tests {
 
     #[test]
     fn imprecise_runs_are_undecided() {
-        let with_bound = |ms| runs(|_, run| run.recovery[0].bounds_ms = [("downtime_ms".to_owned(), ms)].into());
+        let with_bound = |ms| runs(|_, run| run.rows[0].bounds_ms = [("downtime_ms".to_owned(), ms)].into());
         assert!(compare(&with_bound(20.0), &with_bound(5000.0), &[]).may_be_worse());
         assert!(!compare(&with_bound(20.0), &with_bound(400.0), &[]).may_be_worse());
     }
 
     /// Returns eight runs, each changed by `change`.
-    fn runs(change: impl Fn(usize, &mut crate::RunResult)) -> Readings {
+    fn runs(change: impl Fn(usize, &mut firedrill_analysis::verdict::RunResult)) -> Readings {
         let mut readings = Readings::default();
         for index in 0..8 {
             let mut run = run(&json!(1000.0), 0);
@@ -478,7 +478,7 @@ mod tests {
 
     #[test]
     fn later_impact_is_no_regression() {
-        let impact_after = |ms| runs(|_, run| run.recovery[0].time_to_impact_ms = Measurement::count(ms));
+        let impact_after = |ms| runs(|_, run| run.rows[0].time_to_impact_ms = Measurement::count(ms));
         let (early, late, wanted) = (impact_after(10.0), impact_after(1000.0), ["time_to_impact".to_owned()]);
         assert!(!compare(&early, &late, &[]).is_worse() && !compare(&late, &early, &[]).is_worse());
         assert_eq!(compare(&early, &late, &wanted).metrics[0].change, Change::Better);

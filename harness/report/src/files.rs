@@ -4,7 +4,7 @@ use std::{fs, io, path::Path};
 
 use firedrill_analysis::verdict::RunAnalysis;
 
-use crate::{chart, csv, html, junit, render_error::RenderError, run_json};
+use crate::{chart, csv, html, junit, render_error::RenderError};
 
 /// A report file in the run directory.
 #[derive(Clone, Copy, Debug)]
@@ -22,7 +22,7 @@ pub const ALL: &[Output] = &[
     Output {
         file_name: "run.json",
         description: "verdict, faults, recovery metrics, checks and budgets as JSON",
-        render: run_json::render,
+        render: |analysis| Ok((analysis.to_json()? + "\n").into_bytes()),
     },
     Output {
         file_name: "junit.xml",

@@ -1,17 +1,18 @@
 //! The three results that lead the summary and the reports: time to recover, downtime and data loss.
 
 use firedrill_analysis::{
-    checks::{Checker as _, DataLoss, LostAcked, Verdict, lost_writes},
-    metrics::{
-        Measurement,
-        recovery::{ALL_CLIENTS, RUN, Row},
+    checks::{DataLoss, Verdict, lost_writes},
+    metrics::{Measurement, recovery::Row},
+    verdict::{
+        RunAnalysis,
+        headline::{SlowestRecovery, fails_at_end, run_rows, slowest_recoveries},
+        validity::driver_failure,
     },
-    verdict::RunAnalysis,
-    window::{History, NodeState, SystemView, judge_traffic, node_results},
+    window::History,
 };
 use firedrill_core::{
     base::Exit,
-    history::{Class, FinalValue, HarnessKind, PathsChecked, ReplicaRead, TrafficChecked},
+    history::{Class, HarnessKind},
 };
 use serde::Serialize;
 
@@ -86,7 +87,7 @@ impl Answer {
 
 /// Returns time to recover, downtime and data loss.
 pub(crate) fn answers(analysis: &RunAnalysis) -> [Answer; 3] {
-    let [time, down] = match firedrill_analysis::verdict::validity::driver_failure(&analysis.history) {
+    let [time, down] = match driver_failure(&analysis.history) {
         Some(_) => ["time to recover", "downtime"]
             .map(|label| Answer::missing(label, "not measured", "not measured: the driver failed")),
         None => [time_to_recover(analysis), downtime(analysis)],
@@ -96,7 +97,7 @@ pub(crate) fn answers(analysis: &RunAnalysis) -> [Answer; 3] {
 
 /// Returns the verdict as the reports show it.
 pub(crate) fn verdict_word(analysis: &RunAnalysis) -> &'static str {
-    match (analysis.verdict(), analysis.exit()) {
+    match (analysis.verdict, analysis.exit()) {
         (Verdict::Pass, _) => "pass",
         (Verdict::Fail, _) => "fail",
         (_, Exit::Inconclusive) => "inconclusive",
@@ -104,20 +105,6 @@ pub(crate) fn verdict_word(analysis: &RunAnalysis) -> &'static str {
         (_, Exit::HealFailed) => "heal failed",
         _ => "harness error",
     }
-}
-
-/// Returns whether a node was broken at the end, or a marker or a read through a node failed after the load.
-fn fails_at_end(history: &History, system: &SystemView) -> bool {
-    let (mut paths, mut reads) = (system.events::<PathsChecked>(), system.events::<ReplicaRead>());
-    let is_unread = |it: &ReplicaRead| it.error.is_some() && !history.plan().expect.is_standby(&system.name, &it.node);
-    let traffic = judge_traffic(history, system);
-    paths.any(|it| !it.broken.is_empty() || it.undecided > 0)
-        || system.events::<TrafficChecked>().any(|it| it.undecided > 0)
-        || !(traffic.broken.is_empty() && traffic.unexplained.is_empty())
-        || reads.any(|it| is_unread(it) || system.defect_of(it).is_some())
-        || node_results(history, system)
-            .iter()
-            .any(|it| it.state == NodeState::Broken)
 }
 
 /// Returns a sentence per system on its full recovery, as clients saw it and as the status page reported it.
@@ -149,20 +136,6 @@ pub(crate) fn full_recovery(analysis: &RunAnalysis) -> Vec<String> {
     deliveries.filter_map(sentence).collect()
 }
 
-/// Returns whether `class` is under load, unlike the logins and other operations that only accompany it.
-pub(crate) fn is_main_class(history: &History, class: &str) -> bool {
-    // In a load that consists mostly of another class, its own operations are too few to measure.
-    let mut loads = history.plan().loads.iter();
-    matches!(class, "send" | "deliver" | "put" | "register" | "request")
-        || loads.any(|load| load.class.name() == class && load.measured_class() == load.class)
-}
-
-/// Returns whether `row` covers all clients and a main class, and is not a single burst of a flap.
-#[must_use]
-pub fn is_main_row(history: &History, row: &Row) -> bool {
-    row.group == ALL_CLIENTS && is_main_class(history, row.class) && !row.fault.contains('.')
-}
-
 /// Returns the rows worth a line in a table. With one fault, its rows would repeat the run's.
 pub(crate) fn distinct_rows(analysis: &RunAnalysis) -> impl Iterator<Item = &Row> {
     let mut faults = analysis.history.faults.iter().filter(|it| it.parent.is_none());
@@ -178,41 +151,6 @@ pub(crate) fn class_label(history: &History, row: &Row) -> String {
         1 => row.class.to_owned(),
         _ => format!("{}.{}", row.system, row.class),
     }
-}
-
-fn run_rows(analysis: &RunAnalysis) -> impl Iterator<Item = &Row> {
-    let rows = analysis.rows();
-    rows.filter(|row| row.fault == RUN && is_main_row(&analysis.history, row))
-}
-
-/// The slowest recovery of one class.
-pub(crate) struct SlowestRecovery<'a> {
-    /// The row of the fault that took longest.
-    pub(crate) row: &'a Row,
-    pub(crate) time: Measurement,
-    /// The number of faults compared.
-    faults: usize,
-}
-
-/// Returns the slowest recovery of each main class that met a fault.
-pub(crate) fn slowest_recoveries(analysis: &RunAnalysis) -> Vec<SlowestRecovery<'_>> {
-    let mut found = Vec::new();
-    for run in run_rows(analysis) {
-        let of_class = |row: &&Row| row.system == run.system && row.class == run.class && row.fault != RUN;
-        let rows = analysis.rows().filter(of_class);
-        let mut rows: Vec<&Row> = rows.filter(|row| is_main_row(&analysis.history, row)).collect();
-        let never = |row: &Row| row.time_to_recover_ms == Measurement::Never;
-        // A class that is down at the end has not recovered, even if no fault's row covers that outage.
-        if never(run) && !rows.iter().any(|row| never(row)) {
-            rows = vec![run];
-        }
-        let times = rows.iter().map(|row| row.time_to_recover_ms);
-        let time = times.fold(Measurement::None, Measurement::longer);
-        let row = rows.iter().find(|row| row.time_to_recover_ms.rank() >= time.rank());
-        let faults = rows.len();
-        found.extend(row.map(|row| SlowestRecovery { row, time, faults }));
-    }
-    found
 }
 
 fn time_to_recover(analysis: &RunAnalysis) -> Answer {
@@ -267,47 +205,6 @@ fn describe_time(time: Measurement) -> String {
     }
 }
 
-fn loss_verdict(analysis: &RunAnalysis) -> Option<Verdict> {
-    let finding = analysis
-        .findings
-        .iter()
-        .find(|finding| finding.name == LostAcked.name());
-    finding.map(|finding| finding.verdict)
-}
-
-/// Returns the counts of acknowledged and lost writes, or the reason why data loss was not checked.
-pub(crate) fn data_loss(analysis: &RunAnalysis) -> Result<DataLoss, &'static str> {
-    let loss = analysis.data_loss();
-    let mut registers = analysis
-        .history
-        .systems
-        .values()
-        .flat_map(|it| it.events::<FinalValue>());
-    if loss.acknowledged == 0 && registers.next().is_some() {
-        Err("registers are overwritten, so a lost write shows in the check `linearizable` instead")
-    } else if loss.acknowledged == 0 {
-        Err("no write that can be read back was acknowledged")
-    } else if firedrill_analysis::verdict::validity::driver_failure(&analysis.history).is_some() {
-        Err("the driver failed")
-    } else if loss_verdict(analysis).is_none() {
-        Err("`lost-acked` is not in `expect.checks`")
-    } else if loss.unverified == loss.acknowledged {
-        Err("the final read did not complete")
-    } else {
-        Ok(loss)
-    }
-}
-
-/// Returns the counts of lost writes, unless they would show a 0 that the check `lost-acked` does not confirm.
-#[must_use]
-pub fn confirmed_data_loss(analysis: &RunAnalysis) -> Option<DataLoss> {
-    let loss = data_loss(analysis).ok()?;
-    (loss.lost > 0
-        || loss.unverified > 0
-        || matches!(loss_verdict(analysis), Some(Verdict::Pass | Verdict::NotExercised)))
-    .then_some(loss)
-}
-
 /// Describes the data loss. The count is 0 only if `lost-acked` passed.
 fn writes_lost(analysis: &RunAnalysis) -> Answer {
     let label = "acknowledged writes lost";
@@ -316,11 +213,11 @@ fn writes_lost(analysis: &RunAnalysis) -> Answer {
         lost,
         unverified,
         delivery_only,
-    } = match data_loss(analysis) {
+    } = match analysis.checked_data_loss() {
         Ok(loss) => loss,
         Err(reason) => return Answer::missing(label, "not checked", format!("data loss was not checked: {reason}")),
     };
-    let mut scope = match (lost, unverified, loss_verdict(analysis)) {
+    let mut scope = match (lost, unverified, analysis.loss_verdict()) {
         // With acknowledged writes, the check is not exercised only if the guarantee allows loss.
         (0, 0, Some(Verdict::Pass | Verdict::NotExercised)) | (1.., 0, _) => "exact".to_owned(),
         (1.., _, _) => format!("up to {unverified} more could not be verified"),

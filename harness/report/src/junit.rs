@@ -13,8 +13,7 @@ use crate::render_error::RenderError;
 
 /// Renders junit.xml.
 pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
-    let plan = analysis.history.plan();
-    let mut suite = TestSuite::new(format!("{} seed {}", plan.scenario, plan.seed));
+    let mut suite = TestSuite::new(format!("{} seed {}", analysis.scenario, analysis.seed));
     suite.set_time(duration(analysis));
     suite.add_test_case(run_case(analysis));
     for finding in &analysis.findings {
@@ -47,9 +46,9 @@ fn run_case(analysis: &RunAnalysis) -> TestCase {
     let reasons = format!(
         "{}\n\nreproduce: {}",
         analysis.reason_texts().join("\n"),
-        analysis.reproduce()
+        analysis.reproduce
     );
-    let status = match analysis.verdict() {
+    let status = match analysis.verdict {
         Verdict::Pass => TestCaseStatus::success(),
         Verdict::Fail => failure(&reasons),
         Verdict::Unknown | Verdict::NotExercised => error(&reasons),
@@ -106,10 +105,10 @@ mod tests {
         let mut script = Script::default();
         script.plan.expect.recovery = firedrill_core::history::synthetic::exprs(&["send.time_to_recover < 5s"]);
         let mut analysis = analyze_events(script.header(), script.events(), None);
-        analysis.findings[0].verdict = Verdict::Fail;
-        analysis.findings[0].counterexample = Some(RAW.to_owned());
-        analysis.findings[1].verdict = Verdict::Unknown;
-        analysis.findings[1].reason = Some(RAW.to_owned());
+        analysis.result.findings[0].verdict = Verdict::Fail;
+        analysis.result.findings[0].counterexample = Some(RAW.to_owned());
+        analysis.result.findings[1].verdict = Verdict::Unknown;
+        analysis.result.findings[1].reason = Some(RAW.to_owned());
         let xml = String::from_utf8(render(&analysis).unwrap()).unwrap();
 
         let document = Document::parse(&xml).unwrap();

@@ -2,35 +2,32 @@
 
 use std::fmt::{self, Write as _};
 
-use firedrill_analysis::window::{History, NodeResult, NodeState, node_results};
-
-/// Returns the results of the nodes of all systems; none if a driver failed, whose errors are not theirs.
-pub(crate) fn results(history: &History) -> Vec<NodeResult<'_>> {
-    let is_measured = firedrill_analysis::verdict::validity::driver_failure(history).is_none();
-    let systems = history.systems.values().filter(|_| is_measured);
-    systems.flat_map(|system| node_results(history, system)).collect()
-}
+use firedrill_analysis::{
+    verdict::{RunAnalysis, result::NodeSummary},
+    window::NodeState,
+};
 
 /// Returns the cells of each row: node, attempts, errors and final state.
-pub(crate) fn rows(history: &History) -> Vec<[String; 4]> {
-    let row = |it: &NodeResult<'_>| {
+pub(crate) fn rows(analysis: &RunAnalysis) -> Vec<[String; 4]> {
+    let history = &analysis.history;
+    let row = |it: &NodeSummary| {
         let name = match history.systems.len() {
-            1 => it.node.to_owned(),
+            1 => it.node.clone(),
             _ => format!("{}/{}", it.system, it.node),
         };
         [
             name,
             it.attempts.sent.to_string(),
             it.attempts.errors.to_string(),
-            state(it, history.plan().expect.is_standby(it.system, it.node)),
+            state(it, history.plan().expect.is_standby(&it.system, &it.node)),
         ]
     };
-    results(history).iter().map(row).collect()
+    analysis.nodes.iter().map(row).collect()
 }
 
-fn state(result: &NodeResult<'_>, is_standby: bool) -> String {
+fn state(result: &NodeSummary, is_standby: bool) -> String {
     let (sent, errors) = (result.at_end.sent, result.at_end.errors);
-    let error = result.last_error.unwrap_or_default();
+    let error = result.last_error.as_deref().unwrap_or_default();
     if let (NodeState::Serving, Some(fault)) = (result.state, &result.still_down_at) {
         return format!("serving, but was still down when {fault} began");
     }
@@ -50,8 +47,8 @@ fn state(result: &NodeResult<'_>, is_standby: bool) -> String {
 }
 
 /// Writes the table for the terminal, unless there is only one node.
-pub(crate) fn write(out: &mut String, history: &History) -> fmt::Result {
-    let mut rows = rows(history);
+pub(crate) fn write(out: &mut String, analysis: &RunAnalysis) -> fmt::Result {
+    let mut rows = rows(analysis);
     if rows.len() < 2 {
         return Ok(());
     }

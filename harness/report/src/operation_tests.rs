@@ -69,6 +69,7 @@ fn evaluates_operation_budgets() {
 
 #[test]
 fn run_json_lists_operations() {
+    crate::tests::assert_round_trip(&two_operations());
     let document: Value = serde_json::from_str(&output(&two_operations(), "run.json")).unwrap();
     let all = document["operations"].as_array().unwrap();
     assert_eq!(all.len(), 2);

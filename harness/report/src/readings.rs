@@ -2,11 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_analysis::metrics::Measurement;
+use firedrill_analysis::{metrics::Measurement, verdict::RunResult};
 use firedrill_core::base::Exit;
 use serde::Serialize;
-
-use crate::run_json::RunResult;
 
 /// The metric for the time to impact, which is the only one for which higher is better.
 pub(crate) const TIME_TO_IMPACT: &str = "time_to_impact_ms";
@@ -166,7 +164,7 @@ impl Readings {
         for (name, value) in versions.chain([("backend", &run.backend)]) {
             self.versions.entry(name.to_owned()).or_default().insert(value.clone());
         }
-        for row in &run.recovery {
+        for row in &run.rows {
             for (place, (metric, _)) in METRICS.iter().enumerate() {
                 let key = Key {
                     scenario: run.scenario.clone(),
@@ -180,7 +178,7 @@ impl Readings {
             }
         }
         // Each system has its own reading, so that a smaller loss in a cache cannot hide a new loss in the database.
-        let only_system = run.recovery.first().filter(|_| run.data_loss_by_system.is_empty());
+        let only_system = run.rows.first().filter(|_| run.data_loss_by_system.is_empty());
         let only_system = only_system.map(|row| &row.system).zip(run.data_loss.as_ref());
         for (system, loss) in run.data_loss_by_system.iter().chain(only_system) {
             let key = Key {
@@ -283,10 +281,8 @@ pub(crate) mod tests {
                 Verdict::Unknown
             },
             exit_code,
-            data_loss: None,
-            data_loss_by_system: BTreeMap::new(),
             versions: versions.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-            recovery: vec![Row {
+            rows: vec![Row {
                 fault: "run".to_owned(),
                 system: "main".to_owned(),
                 class: "send",
@@ -296,6 +292,7 @@ pub(crate) mod tests {
                 bounds_ms: [("downtime_ms".to_owned(), 20.0)].into(),
                 ..Row::default()
             }],
+            ..RunResult::default()
         }
     }
 
@@ -384,16 +381,16 @@ pub(crate) mod tests {
     fn metric_list_matches_recovery_row() {
         let history = firedrill_core::history::synthetic::Script::default();
         let analysis = firedrill_analysis::verdict::analyze_events(history.header(), history.events(), None);
-        let document = serde_json::to_value(crate::document(&analysis)).unwrap();
+        let document = serde_json::to_value(&analysis.result).unwrap();
         let row = document["recovery"][0].as_object().unwrap();
         let read: RunResult = serde_json::from_value(document.clone()).unwrap();
-        assert_eq!(json!(read.recovery), document["recovery"]);
+        assert_eq!(json!(read.rows), document["recovery"]);
         let mut incomplete = document.clone();
         incomplete["recovery"][0].as_object_mut().unwrap().remove("downtime_ms");
         assert!(serde_json::from_value::<RunResult>(incomplete).is_err());
         for (metric, unit) in METRICS.iter().filter(|(name, _)| *name != WRITES_LOST) {
             assert!(row.contains_key(*metric), "{metric}");
-            assert!(read.recovery[0].column(metric).is_some(), "{metric}");
+            assert!(read.rows[0].column(metric).is_some(), "{metric}");
             assert_eq!(metric.ends_with("_ms"), *unit == Unit::Millis, "{metric}");
         }
         let missing = row.keys().filter(|key| key.ends_with("_ms") && row[*key].is_number());

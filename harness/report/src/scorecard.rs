@@ -5,18 +5,14 @@ use std::collections::BTreeSet;
 use firedrill_analysis::{
     checks::Verdict,
     metrics::Measurement,
-    verdict::{BudgetVerdict, RunAnalysis},
+    verdict::{BudgetVerdict, RunAnalysis, headline::slowest_recoveries},
 };
 use firedrill_core::base::Exit;
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    fault_names::nodes_hit,
-    headline::{answers, confirmed_data_loss, slowest_recoveries},
-    html::STYLE,
-    render_error::RenderError,
-    spread::aligned,
+    fault_names::nodes_hit, headline::answers, html::STYLE, render_error::RenderError, spread::aligned,
     timeline::PALETTE,
 };
 
@@ -113,7 +109,9 @@ impl ScorecardRow {
         let is_measured = !answers[0].values.is_empty() && matches!(slowest, Measurement::Value { .. });
         let checks = analysis.findings.iter().filter(|it| it.verdict == Verdict::Fail);
         let budgets = analysis.budgets.iter().filter(|it| it.verdict == BudgetVerdict::Fail);
-        let loss = confirmed_data_loss(analysis).filter(|it| it.lost > 0 || it.unverified == 0);
+        let loss = analysis
+            .confirmed_data_loss()
+            .filter(|it| it.lost > 0 || it.unverified == 0);
         Self {
             outage: outage.to_owned(),
             verdict: match Exit::worst([exit, analysis.exit()]) {
@@ -124,7 +122,7 @@ impl ScorecardRow {
             reason: analysis.reasons.first().map(|it| it.text.clone()),
             run: Some(ScorecardRun {
                 dir,
-                description: analysis.history.plan().description.clone(),
+                description: analysis.description.clone(),
                 nodes_hit: analysis
                     .history
                     .faults

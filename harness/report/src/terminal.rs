@@ -5,16 +5,15 @@ use std::fmt::Write as _;
 use firedrill_analysis::{
     checks::Verdict,
     metrics::{Measurement, admin::MoveMetrics, recovery::Row, series::Series},
-    verdict::{BudgetVerdict, RunAnalysis},
+    verdict::{BudgetVerdict, RunAnalysis, headline::is_main_row},
 };
 use firedrill_core::{
     base::{Exit, Nanos},
-    history::{Class, FaultOutcome, FaultWindow, Phase},
+    history::{Class, FaultOutcome, FaultWindow, MigrationEnd, Phase},
 };
 
 use crate::{
-    extension,
-    headline::{self, TABLE_METRICS, answers, distinct_rows, is_main_row},
+    headline::{self, TABLE_METRICS, answers, distinct_rows},
     sparkline::bar,
 };
 
@@ -76,7 +75,7 @@ pub fn summary(analysis: &RunAnalysis, colour: bool) -> String {
         .and_then(|()| table(&mut out, analysis, style))
         .and_then(|()| full_recovery(&mut out, analysis))
         .and_then(|()| distributions(&mut out, analysis, style))
-        .and_then(|()| crate::nodes::write(&mut out, &analysis.history))
+        .and_then(|()| crate::nodes::write(&mut out, analysis))
         .and_then(|()| budgets(&mut out, analysis, style))
         .and_then(|()| checks(&mut out, analysis, style))
         .and_then(|()| footer(&mut out, analysis, style));
@@ -84,7 +83,6 @@ pub fn summary(analysis: &RunAnalysis, colour: bool) -> String {
 }
 
 fn headline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::Result {
-    let plan = analysis.history.plan();
     let exit = analysis.exit();
     let banner = match exit {
         Exit::Pass => "✔ PASS",
@@ -95,19 +93,24 @@ fn headline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt:
         Exit::HealFailed => "✘ HEAL FAILED: run `firedrill heal` to clean up this host",
         _ => "✘ THE HARNESS FAILED",
     };
-    let banner = style.verdict(analysis.verdict(), &style.bold(banner));
+    let banner = style.verdict(analysis.verdict, &style.bold(banner));
     writeln!(out)?;
     writeln!(
         out,
         "{banner}   {}   {}",
-        style.bold(&plan.scenario),
-        style.dim(&format!("seed {} · {} · exit {}", plan.seed, plan.backend, exit.code()))
+        style.bold(&analysis.scenario),
+        style.dim(&format!(
+            "seed {} · {} · exit {}",
+            analysis.seed,
+            analysis.backend,
+            exit.code()
+        ))
     )?;
-    if !plan.description.is_empty() {
+    if !analysis.description.is_empty() {
         writeln!(
             out,
             "{}",
-            style.dim(plan.description.lines().next().unwrap_or_default())
+            style.dim(analysis.description.lines().next().unwrap_or_default())
         )?;
     }
     for reason in analysis.reasons.iter().take(REASONS_MAX) {
@@ -120,7 +123,7 @@ fn headline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt:
             analysis.reasons.len() - REASONS_MAX
         )?;
     }
-    for warning in analysis.warnings() {
+    for warning in &analysis.warnings {
         writeln!(out, "  {} {warning}", style.with("33", "warning:"))?;
     }
     writeln!(out)?;
@@ -320,7 +323,11 @@ fn moves(out: &mut String, moves: &[MoveMetrics], style: Style) -> std::fmt::Res
                 format!("gap {prefix}{gap} ± {bound}")
             },
         );
-        let ended = if one.outcome == "completed" { "" } else { one.outcome };
+        let ended = if one.outcome == MigrationEnd::Completed.as_str() {
+            ""
+        } else {
+            one.outcome
+        };
         format!("{} {}→{} {ended} {gap}", one.part, one.from, one.to).replace("  ", " ")
     };
     for chunk in moves.chunks(MOVES_PER_LINE).take(MOVE_LINES_MAX) {
@@ -460,19 +467,16 @@ fn footer(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
         "  load: {} offered, {} ok, {} failed, {} unknown, {} shed; generator lag p99 {:.2} ms{busy}",
         load.offered, load.ok, load.failed, load.unknown, load.shed, load.lag_p99_ms
     )?;
-    for restart in crate::pod_restarts::breakdowns(analysis) {
-        let parts = crate::pod_restarts::PARTS.into_iter().zip(restart.cells());
+    for restart in &analysis.pod_restarts {
+        let parts = crate::pod_restarts::PARTS
+            .into_iter()
+            .zip(crate::pod_restarts::cells(restart));
         let parts: Vec<String> = parts.map(|(part, time)| format!("{part} {time}")).collect();
         writeln!(out, "  {} restarted: {}", restart.node, parts.join(", "))?;
     }
-    for line in extension::sections(&analysis.history).flat_map(|it| it.lines) {
+    for line in &analysis.section_lines {
         writeln!(out, "  {line}")?;
     }
-    writeln!(
-        out,
-        "  {} {:032x}",
-        style.dim("trace:"),
-        analysis.history.trace_ids.trace
-    )?;
-    writeln!(out, "  {} {}", style.dim("reproduce:"), analysis.reproduce())
+    writeln!(out, "  {} {}", style.dim("trace:"), analysis.trace_id)?;
+    writeln!(out, "  {} {}", style.dim("reproduce:"), analysis.reproduce)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use firedrill_analysis::{
     checks::Verdict,
     metrics::Measurement,
-    verdict::{BudgetVerdict, RunAnalysis, analyze_events},
+    verdict::{BudgetVerdict, RunAnalysis, RunResult, analyze_events},
 };
 use firedrill_core::{
     base::{Exit, Nanos},
@@ -83,7 +83,7 @@ pub(crate) fn output(analysis: &RunAnalysis, name: &str) -> String {
 fn healthy_run_passes() {
     let analysis = analyze_script(&script());
     assert_eq!(analysis.exit(), Exit::Pass, "{:?}", analysis.reasons);
-    assert_eq!(analysis.verdict(), Verdict::Pass);
+    assert_eq!(analysis.verdict, Verdict::Pass);
     assert!(analysis.reasons.is_empty());
     assert!(analysis.load.ok > 1000 && analysis.load.offered >= analysis.load.ok);
 }
@@ -116,7 +116,7 @@ fn budget_passes_fails_or_is_inconclusive() {
     );
     assert_eq!(analysis.exits(), [Exit::Budget, Exit::Inconclusive]);
     assert_eq!(
-        analysis.verdict(),
+        analysis.verdict,
         Verdict::Fail,
         "an inconclusive budget does not hide a failure"
     );
@@ -308,7 +308,7 @@ fn harness_problems_never_fail_the_system() {
     ] {
         let analysis = with_event(&script(), harness(kind));
         assert_eq!(analysis.exit(), Exit::Inconclusive, "{kind:?}");
-        assert_eq!(analysis.verdict(), Verdict::Unknown);
+        assert_eq!(analysis.verdict, Verdict::Unknown);
     }
     for (kind, exit) in [
         (HarnessKind::Failure, Exit::Internal),
@@ -332,7 +332,7 @@ fn saturated_host_is_named_when_a_run_fails() {
             }
         });
         let is_named = summary(&analysis, false).contains("host was saturated");
-        assert_eq!(analysis.blames_host(), is_named);
+        assert_eq!(analysis.blames_host, is_named);
         (analysis.exit(), is_named)
     };
     assert_eq!(run("send.time_to_recover < 500ms", 0.02), (Exit::Budget, true));
@@ -676,7 +676,7 @@ fn operations_that_the_generator_could_not_send_neither_pass_nor_fail_a_budget()
                 (op.outcome, op.error) = (Outcome::Shed, Some(code.to_owned()));
             }
         }
-        let budgets = analyze_events(script.header(), events, None).budgets;
+        let budgets = analyze_events(script.header(), events, None).result.budgets;
         budgets
             .iter()
             .find(|it| it.expr.contains("success >= 100"))
@@ -735,9 +735,7 @@ fn run_without_recovery_does_not_pass() {
 #[test]
 fn generated_schema_is_up_to_date() {
     let generator = schemars::generate::SchemaSettings::default().for_serialize();
-    let schema = generator
-        .into_generator()
-        .into_root_schema_for::<crate::RunDocument<'_>>();
+    let schema = generator.into_generator().into_root_schema_for::<RunResult>();
     let text = serde_json::to_string_pretty(&schema).unwrap() + "\n";
     let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/run.schema.json");
     if std::env::var_os("UPDATE_GENERATED").is_some() {
@@ -760,6 +758,24 @@ fn run_json_keeps_its_stable_keys_even_for_a_torn_history() {
         );
         assert!(document["faults"].is_array() && document["recovery"].is_array() && document["load"].is_object());
     }
+}
+
+#[test]
+fn run_json_is_read_back_without_loss() {
+    let mut analysis = expecting("recovery", &["send.time_to_recover < 500ms", "send.goodput > 1%"]);
+    analysis.result.sections.insert("extra".to_owned(), json!([1]));
+    let read = assert_round_trip(&analysis);
+    assert_eq!((&read.reasons, &read.sections), (&analysis.reasons, &analysis.sections));
+    assert_eq!(read.budgets[1].format_actual(), analysis.budgets[1].format_actual());
+}
+
+/// Asserts that reading run.json and writing it again gives the same JSON. Returns what was read.
+#[track_caller]
+pub(crate) fn assert_round_trip(analysis: &RunAnalysis) -> RunResult {
+    let text = output(analysis, "run.json");
+    let read: RunResult = serde_json::from_str(&text).unwrap();
+    assert_eq!(json!(read), serde_json::from_str::<Value>(&text).unwrap());
+    read
 }
 
 #[test]
@@ -833,8 +849,8 @@ fn reanalysis_from_disk_gives_identical_output() {
     recorder.finish().unwrap();
     let again = firedrill_analysis::verdict::analyze(dir.path()).unwrap();
     assert_eq!(
-        serde_json::to_value(crate::document(&again)).unwrap(),
-        serde_json::to_value(crate::document(&analyze_script(&script))).unwrap()
+        serde_json::to_value(&again.result).unwrap(),
+        serde_json::to_value(analyze_script(&script).result).unwrap()
     );
     write_all(&again, dir.path()).unwrap();
     for output in OUTPUTS {

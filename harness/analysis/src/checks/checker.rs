@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::window::{History, Input, SystemView};
 
 /// The verdict of a check.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
     /// Not exercised: the history gave the check nothing to assert. This is not a pass.
@@ -14,6 +14,7 @@ pub enum Verdict {
     /// Every assertion held.
     Pass,
     /// No assertion was violated, but some could not be decided.
+    #[default]
     Unknown,
     /// At least one assertion was violated.
     Fail,
@@ -33,21 +34,24 @@ impl Verdict {
 }
 
 /// The result of one check.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Finding {
     /// The check's name.
-    pub name: &'static str,
+    #[serde(deserialize_with = "crate::static_name::read")]
+    pub name: crate::static_name::StaticName,
     /// The verdict.
     pub verdict: Verdict,
     /// The number of assertions evaluated.
     pub assertions: u64,
     /// The number of assertions violated.
+    #[serde(rename = "violations")]
     pub violated: u64,
     /// A description of the earliest violation.
     pub counterexample: Option<String>,
     /// Why the check is inconclusive or was not exercised.
     pub reason: Option<String>,
     /// What the check left out, if a reader might assume that it did not.
+    #[serde(skip)]
     pub warning: Option<String>,
 }
 

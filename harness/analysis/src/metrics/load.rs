@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Counts of the offered operations by outcome, and the load generator's health.
-#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, schemars::JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
 pub struct LoadSummary {
     /// Operations scheduled.
     pub offered: u64,

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::base::stats::quantile;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     metrics::{
@@ -28,19 +28,21 @@ const METRICS: [MetricColumn; 2] = [
 ];
 
 /// The values of one metric over all faults of one kind.
-#[derive(Clone, Debug, PartialEq, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct FaultDistribution {
     /// The faults' kind, such as `kill`.
     pub kind: String,
     /// The system.
     pub system: String,
     /// The class of operations.
-    pub class: &'static str,
+    #[serde(deserialize_with = "crate::static_name::read")]
+    pub class: crate::static_name::StaticName,
     /// The metric's name in the `recovery` rows.
-    pub metric: &'static str,
+    #[serde(deserialize_with = "crate::static_name::read")]
+    pub metric: crate::static_name::StaticName,
     /// The metric's display name.
     #[serde(skip)]
-    label: &'static str,
+    label: crate::static_name::StaticName,
     /// The values in fault order, in milliseconds. Null if the system did not recover within the run.
     pub values_ms: Vec<Option<f64>>,
     /// How far the lower and the upper limit of each value are from it. The first is negative.

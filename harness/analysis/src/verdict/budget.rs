@@ -17,7 +17,7 @@ use firedrill_core::{
     },
     history::{Class, FaultWindow, Phase, SessionChange},
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     checks::DataLoss,
@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The verdict for one budget.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum BudgetVerdict {
     /// The budget was met.
@@ -42,7 +42,7 @@ pub enum BudgetVerdict {
 }
 
 /// A budget with its measurement and verdict.
-#[derive(Clone, Debug, PartialEq, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct BudgetResult {
     /// The budget as written in the scenario.
     pub expr: String,
@@ -51,20 +51,19 @@ pub struct BudgetResult {
     /// The verdict.
     pub verdict: BudgetVerdict,
     /// Reason for the verdict. Empty if it follows from a plain comparison.
-    #[serde(skip_serializing_if = "String::is_empty")]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub why: String,
     /// The systems on which the budget was exceeded. A budget without a `system` selector applies to each system.
     #[serde(skip)]
     pub exceeded_on: BTreeSet<String>,
-    #[serde(skip)]
-    unit: Unit,
 }
 
 impl BudgetResult {
     /// Formats the measurement for display.
     #[must_use]
     pub fn format_actual(&self) -> String {
-        match (self.unit, self.actual.value()) {
+        let unit = self.expr.parse::<Expr>().map_or(Unit::Millis, |expr| expr.metric.unit);
+        match (unit, self.actual.value()) {
             (Unit::Ratio, Some(ratio)) => format!("{:.3} %", ratio * 100.0),
             (Unit::Count, Some(count)) if self.actual.high() > Some(count) => {
                 format!("{count} to {}", self.actual.high().unwrap_or(count))
@@ -166,7 +165,6 @@ fn evaluate_budget(measured: Measured<'_>, recovery: &BTreeMap<String, SystemRec
         verdict,
         why,
         exceeded_on,
-        unit: expr.metric.unit,
     }
 }
 

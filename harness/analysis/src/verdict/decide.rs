@@ -16,12 +16,13 @@ use super::{
     host::{Overload, excuse_lag},
     reason::{Cause, Circumstances, Evidence, Reason, rank},
     reported_recovery,
+    result::{RunResult, assemble},
     run_analysis::RunAnalysis,
     validity::{self, driver_failure},
 };
 use crate::{
-    checks::{self, Checks, DataLoss, Finding, Policy, Verdict},
-    metrics::{LoadSummary, Measurement, Metrics, admin::operations, recovery::SystemRecovery, repeated::repeated},
+    checks::{self, Checks, Finding, Policy, Verdict},
+    metrics::{LoadSummary, Measurement, Metrics, admin::operations, recovery::SystemRecovery},
     window::{History, SystemView},
 };
 
@@ -85,8 +86,9 @@ pub(super) fn decide(
         validity::setup_problems(&history, answers, torn),
         unlimited_storage_loss(&history),
     ];
+    let contradicted_recoveries = reported_recovery::contradictions(&history, &recovery);
     let unreliable = [
-        reported_recovery::contradictions(&history, &recovery),
+        contradicted_recoveries.clone(),
         validity::timing_problems(&history, &recovery, &metrics.load),
     ];
     let mut reasons = mishaps(&history);
@@ -113,21 +115,25 @@ pub(super) fn decide(
     };
     let ranked = rank(reasons, circumstances);
 
-    RunAnalysis {
-        data_loss: DataLoss::count(&history),
-        repeated: repeated(&history, recovery.values().flat_map(|it| &it.rows)),
-        series: metrics.series,
-        latency_log: metrics.latency_log,
+    let judged = RunResult {
+        rows: recovery.values().flat_map(|it| it.rows.clone()).collect(),
+        reasons: ranked.reasons,
+        consequences: ranked.consequences.into_iter().map(|it| it.text).collect(),
+        warnings: ranked.harmless_overload.into_iter().chain(lag).collect(),
         operations,
-        history,
-        torn: torn.map(str::to_owned),
         findings,
-        recovery,
         budgets,
         load,
-        reasons: ranked.reasons,
-        consequences: ranked.consequences,
-        host_warnings: ranked.harmless_overload.into_iter().chain(lag).collect(),
+        contradicted_recoveries,
+        ..RunResult::default()
+    };
+    RunAnalysis {
+        result: assemble(&history, judged),
+        history,
+        torn: torn.map(str::to_owned),
+        recovery,
+        series: metrics.series,
+        latency_log: metrics.latency_log,
     }
 }
 

@@ -7,9 +7,11 @@ mod analyzer;
 mod budget;
 mod cross_check;
 mod decide;
+pub mod headline;
 mod host;
 mod reason;
 mod reported_recovery;
+pub mod result;
 mod run_analysis;
 #[cfg(test)]
 mod tests;
@@ -19,4 +21,5 @@ pub use analyzer::{Analyzer, RecoverySoFar, analyze, analyze_events};
 pub use budget::{BudgetResult, BudgetVerdict};
 pub use reason::{Cause, Reason};
 pub use reported_recovery::RecoveryReported;
+pub use result::RunResult;
 pub use run_analysis::RunAnalysis;

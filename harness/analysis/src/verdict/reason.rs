@@ -6,13 +6,13 @@
 use std::{fmt, ops::Deref};
 
 use firedrill_core::base::Exit;
-use serde::Serialize;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 /// How many consequences of an overloaded host are listed as reasons. The rest are counted.
 const CONSEQUENCES_LISTED: usize = 2;
 
 /// The kind of a [`Reason`]. The kinds are declared in order of precedence.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
     /// The run was interrupted.
@@ -125,6 +125,31 @@ pub struct Reason {
     pub cause: Cause,
     /// What happened, with a remedy where one is known.
     pub text: String,
+}
+
+/// The form of the reasons in run.json: two lists of the same length.
+#[derive(Serialize, Deserialize, schemars::JsonSchema)]
+pub(super) struct ReasonLists {
+    /// Why the run did not pass, in order of precedence.
+    reasons: Vec<String>,
+    /// The kind of each of `reasons`.
+    causes: Vec<Cause>,
+}
+
+impl ReasonLists {
+    pub(super) fn write<S: Serializer>(reasons: &[Reason], serializer: S) -> Result<S::Ok, S::Error> {
+        let (reasons, causes) = reasons.iter().map(|it| (it.text.clone(), it.cause)).unzip();
+        Self { reasons, causes }.serialize(serializer)
+    }
+
+    pub(super) fn read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Reason>, D::Error> {
+        let Self { reasons, causes } = Self::deserialize(deserializer)?;
+        Ok(causes
+            .into_iter()
+            .zip(reasons)
+            .map(|(cause, text)| cause.because(text))
+            .collect())
+    }
 }
 
 impl Deref for Reason {

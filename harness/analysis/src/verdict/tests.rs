@@ -80,12 +80,7 @@ fn results(analysis: &RunAnalysis) -> Vec<String> {
     let mut lines = vec![
         format!(
             "{:?}",
-            (
-                &analysis.reasons,
-                &analysis.budgets,
-                analysis.load,
-                analysis.data_loss()
-            )
+            (&analysis.reasons, &analysis.budgets, analysis.load, analysis.writes)
         ),
         format!("{:?}", (analysis.series(system), &analysis.latency_log)),
         format!("{:?}", node_results(history, system)),

@@ -12,7 +12,7 @@ use firedrill_core::{
         BrokenPath, Class, FailedTraffic, FaultWindow, PathKind, Phase, ReplicaRead, TrafficChecked, TrafficFailure,
     },
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{
     History, SystemView,
@@ -27,7 +27,7 @@ const CLEAN_RATE_MAX: f64 = 0.01;
 const SELECTIVE_ABOVE: f64 = 0.2;
 
 /// A node's state when the load ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeState {
     /// It served after the last heal.
@@ -50,7 +50,7 @@ pub enum NodeState {
 }
 
 /// A number of requests, and how many of them did not succeed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct RequestCounts {
     /// Requests sent.
     pub sent: usize,
@@ -59,7 +59,7 @@ pub struct RequestCounts {
 }
 
 /// What one node did during a run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeResult<'a> {
     /// The system.
     pub system: &'a str,
@@ -76,7 +76,6 @@ pub struct NodeResult<'a> {
     /// The error of the last request that did not succeed.
     pub last_error: Option<&'a str>,
     /// The first fault that began while the node was still failing, at least `settle.stable_for` after the previous heal.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub still_down_at: Option<String>,
 }
 

@@ -8,10 +8,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill::analysis::metrics::{Measurement, recovery::Row};
+use firedrill::analysis::{
+    metrics::{Measurement, recovery::Row},
+    verdict::RunResult,
+};
 use firedrill_core::base::{Exit, RunClock};
 use firedrill_proto::firedrill::v1::{RunEnded, Verdict};
-use firedrill_report::RunResult;
 use serde::{Deserialize, Serialize};
 
 use super::schedule::Schedule;
@@ -86,7 +88,7 @@ impl Trial {
         });
         let failures = Vec::from_iter(checks.chain(budgets));
         let rows = serde_json::from_str::<RunResult>(&ended.run_json)
-            .map(|it| it.recovery)
+            .map(|it| it.rows)
             .unwrap_or_default();
         let times = rows.iter().flat_map(|row| {
             ["time_to_full_recovery_ms", "time_to_recover_after_heal_ms"].map(|it| row.intervals_ms.get(it))

@@ -1,7 +1,10 @@
-//! Converts verdicts and metrics to `firedrill.v1` messages.
+//! Converts a run's result to `firedrill.v1` messages. No other module does.
 
 use firedrill::{
-    analysis::metrics::{Measurement, recovery::Row},
+    analysis::metrics::{
+        Measurement,
+        recovery::{ALL_CLIENTS, Row},
+    },
     controller::RunOutcome,
 };
 use firedrill_analysis::{
@@ -25,19 +28,21 @@ pub(super) fn run_ended(ended: RunOutcome) -> wire::RunEnded {
         verdict: verdict(ended.verdict.unwrap_or(Verdict::Unknown)),
         exit_code: ended.exit_code,
         reasons: ended.reasons,
-        run_json: ended.run_json,
         summary: ended.summary,
         summary_coloured: ended.summary_coloured,
         ..wire::RunEnded::default()
     };
     if let Some(results) = ended.results {
+        // The same result was already serialized for the run directory, so this cannot fail.
+        converted.run_json = results.to_json().unwrap_or_default();
         converted.checks = results.findings.iter().map(check).collect();
         converted.budgets = results.budgets.iter().map(budget).collect();
-        converted.recovery = results.rows.iter().map(recovery).collect();
+        let rows = results.rows().filter(|row| row.group == ALL_CLIENTS);
+        converted.recovery = rows.map(recovery).collect();
         converted.data_loss = Some(wire::DataLoss {
-            acknowledged: results.data_loss.acknowledged,
-            lost: results.data_loss.lost,
-            unverified: results.data_loss.unverified,
+            acknowledged: results.writes.acknowledged,
+            lost: results.writes.lost,
+            unverified: results.writes.unverified,
         });
     }
     converted

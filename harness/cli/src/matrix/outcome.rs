@@ -1,6 +1,8 @@
 //! The result of a cell, extracted from its run.json.
 
-use firedrill_analysis::checks::Verdict;
+use std::ops::RangeInclusive;
+
+use firedrill_analysis::{checks::Verdict, metrics::admin::OperationMetrics, verdict::RunResult};
 use firedrill_core::base::Exit;
 use firedrill_fault::interrupt_id;
 use serde::{Deserialize, Serialize};
@@ -29,49 +31,6 @@ pub(super) struct Outcome {
     pub(super) reasons: Vec<String>,
 }
 
-/// The part of run.json that a cell reports.
-#[derive(Default, Deserialize)]
-struct Run {
-    faults: Vec<Fault>,
-    /// Absent if no operation started.
-    #[serde(default)]
-    operations: Vec<Operation>,
-    checks: Vec<Check>,
-}
-
-#[derive(Deserialize)]
-struct Fault {
-    id: String,
-    effective_ms: Option<f64>,
-}
-
-#[derive(Deserialize)]
-struct Operation {
-    id: String,
-    outcome: String,
-    phases: Vec<Phase>,
-    /// Absent if no replica moved.
-    #[serde(default)]
-    moves: Vec<Move>,
-}
-
-#[derive(Deserialize)]
-struct Move {
-    phases: Vec<Phase>,
-}
-
-#[derive(Deserialize)]
-struct Phase {
-    name: String,
-    from_ms: f64,
-    to_ms: Option<f64>,
-}
-
-#[derive(Deserialize)]
-struct Check {
-    verdict: Verdict,
-}
-
 impl Outcome {
     /// Builds the outcome from a run's run.json, which is empty if the run was not analyzed.
     pub(super) fn new(
@@ -82,11 +41,12 @@ impl Outcome {
         reasons: &[String],
     ) -> serde_json::Result<Self> {
         let run = match run_json {
-            "" => Run::default(),
+            "" => RunResult::default(),
             text => serde_json::from_str(text)?,
         };
-        let count_checks = |verdict| run.checks.iter().filter(|it| it.verdict == verdict).count() as u64;
-        let interrupt_of = |operation: &Operation| run.faults.iter().find(|it| it.id == interrupt_id(&operation.id));
+        let count_checks = |verdict| run.findings.iter().filter(|it| it.verdict == verdict).count() as u64;
+        let interrupt_of =
+            |operation: &OperationMetrics| run.faults.iter().find(|it| it.id == interrupt_id(&operation.id));
         // Without an interrupt, use the operation that started last.
         let interrupted = run.operations.iter().max_by_key(|it| interrupt_of(it).is_some());
         let hit_in = || phase_at(interrupted?, interrupt_of(interrupted?)?.effective_ms?);
@@ -94,7 +54,7 @@ impl Outcome {
             cell: cell.to_owned(),
             seed,
             exit_code: exit.code(),
-            ended: interrupted.map_or(NONE, |it| &it.outcome).to_owned(),
+            ended: interrupted.map_or(NONE, |it| it.outcome).to_owned(),
             hit_in: hit_in().unwrap_or(NONE).to_owned(),
             passed: count_checks(Verdict::Pass),
             violated: count_checks(Verdict::Fail),
@@ -118,63 +78,96 @@ impl Outcome {
 const NONE: &str = "-";
 
 /// Returns the phase at time `at` of a move that was active then, or else of the operation itself.
-fn phase_at(operation: &Operation, at: f64) -> Option<&str> {
-    let mut all = operation.moves.iter().map(|it| &it.phases).chain([&operation.phases]);
-    all.find_map(|phases| in_phase(phases, at))
+fn phase_at(operation: &OperationMetrics, at: f64) -> Option<&str> {
+    let mut moves = operation.moves.iter();
+    moves
+        .find_map(|one| in_phase(one.phases.iter().map(|it| (&*it.name, it.from_ms..=it.to_ms)), at))
+        .or_else(|| in_phase(operation.phases.iter().map(|it| (&*it.name, it.from_ms..=it.to_ms)), at))
 }
 
-/// Returns the phase of an operation or move at time `at`, or `None` outside its lifetime. The end is inclusive,
-/// because the interrupt may have caused it.
-fn in_phase(phases: &[Phase], at: f64) -> Option<&str> {
-    let last = phases.iter().rfind(|it| it.from_ms <= at)?;
-    last.to_ms.is_none_or(|to| to >= at).then_some(&last.name)
+/// Returns the name of the phase at time `at`, or `None` outside all `phases`. The end is inclusive, because the interrupt
+/// may have caused it.
+fn in_phase<'a>(phases: impl Iterator<Item = (&'a str, RangeInclusive<f64>)>, at: f64) -> Option<&'a str> {
+    let (name, last) = phases.filter(|(_, times)| *times.start() <= at).last()?;
+    last.contains(&at).then_some(name)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use firedrill_analysis::{
+        checks::Finding,
+        metrics::admin::{MoveMetrics, MovePhaseMetrics, PhaseMetrics},
+        verdict::result::FaultSummary,
+    };
 
     use super::*;
 
-    fn document() -> Value {
-        json!({
-            "faults": [
-                { "id": "1-migrate", "effective_ms": 100.0 },
-                { "id": "2-drain", "effective_ms": 1000.0 },
-                { "id": "2-drain-interrupt", "effective_ms": 1450.0 },
+    fn interrupted_drain() -> RunResult {
+        let fault = |(id, at): (&str, f64)| FaultSummary {
+            id: id.to_owned(),
+            effective_ms: Some(at),
+            ..Default::default()
+        };
+        let operation = |id: &str, outcome| OperationMetrics {
+            id: id.to_owned(),
+            outcome,
+            ..Default::default()
+        };
+        let phase = |name: &str, from_ms, to_ms| PhaseMetrics {
+            name: name.to_owned(),
+            from_ms,
+            to_ms,
+            ..Default::default()
+        };
+        let move_in = |name: &str, from_ms, to_ms| MoveMetrics {
+            phases: vec![MovePhaseMetrics {
+                name: name.to_owned(),
+                from_ms,
+                to_ms,
+                bound_ms: 0.0,
+            }],
+            ..Default::default()
+        };
+        let drain = OperationMetrics {
+            phases: vec![
+                phase("hand_over", 1000.0, 1100.0),
+                phase("move_replicas", 1100.0, 2000.0),
             ],
-            "operations": [
-                { "id": "1-migrate", "outcome": "completed", "phases": [] },
-                {
-                    "id": "2-drain", "outcome": "aborted",
-                    "phases": [
-                        { "name": "hand_over", "from_ms": 1000.0, "to_ms": 1100.0 },
-                        { "name": "move_replicas", "from_ms": 1100.0, "to_ms": 2000.0 },
-                    ],
-                    "moves": [
-                        { "phases": [{ "name": "leave_joint", "from_ms": 1200.0, "to_ms": 1300.0 }] },
-                        { "phases": [{ "name": "catch_up", "from_ms": 1400.0, "to_ms": 1500.0 }] },
-                    ],
-                },
+            moves: vec![
+                move_in("leave_joint", 1200.0, 1300.0),
+                move_in("catch_up", 1400.0, 1500.0),
             ],
-            "checks": [{ "verdict": "pass" }, { "verdict": "fail" }, { "verdict": "not-exercised" }, { "verdict": "pass" }],
-        })
+            ..operation("2-drain", "aborted")
+        };
+        let faults = [("1-migrate", 100.0), ("2-drain", 1000.0), ("2-drain-interrupt", 1450.0)];
+        let verdicts = [Verdict::Pass, Verdict::Fail, Verdict::NotExercised, Verdict::Pass];
+        RunResult {
+            faults: faults.map(fault).into(),
+            operations: vec![operation("1-migrate", "completed"), drain],
+            findings: verdicts
+                .map(|verdict| Finding {
+                    verdict,
+                    ..Default::default()
+                })
+                .into(),
+            ..RunResult::default()
+        }
     }
 
     #[test]
     fn reports_the_interrupted_operation_and_phase() {
-        let mut document = document();
-        let outcome = |document: &Value| Outcome::new("it", 7, Exit::Violation, &document.to_string(), &[]).unwrap();
-        let one = outcome(&document);
+        let mut run = interrupted_drain();
+        let outcome = |run: &RunResult| Outcome::new("it", 7, Exit::Violation, &run.to_json().unwrap(), &[]).unwrap();
+        let one = outcome(&run);
         assert_eq!((&*one.ended, &*one.hit_in), ("aborted", "catch_up"));
         assert_eq!((one.passed, one.violated, one.exit()), (2, 1, Exit::Violation));
         // Between two moves, the operation's own phase applies.
-        document["faults"][2]["effective_ms"] = json!(1350.0);
-        assert_eq!(outcome(&document).hit_in, "move_replicas");
-        document["faults"][2]["effective_ms"] = json!(2100.0);
-        assert_eq!(outcome(&document).hit_in, "-", "the operation had already ended");
-        document["faults"].as_array_mut().expect("a list").pop();
-        let missed = outcome(&document);
+        run.faults[2].effective_ms = Some(1350.0);
+        assert_eq!(outcome(&run).hit_in, "move_replicas");
+        run.faults[2].effective_ms = Some(2100.0);
+        assert_eq!(outcome(&run).hit_in, "-", "the operation had already ended");
+        run.faults.pop();
+        let missed = outcome(&run);
         assert_eq!((&*missed.ended, &*missed.hit_in), ("aborted", "-"));
     }
 

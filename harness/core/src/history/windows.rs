@@ -6,13 +6,15 @@ use super::{FaultChange, FaultEvent, Phase, PhaseEvent};
 use crate::base::{Nanos, millis};
 
 /// The outcome of injecting a fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
 pub enum FaultOutcome {
     /// It was confirmed to take effect.
     Installed,
     /// It was not applicable.
     Skipped,
     /// It may or may not have taken effect. Also used if the history ends before confirmation.
+    #[default]
     Indeterminate,
 }
 

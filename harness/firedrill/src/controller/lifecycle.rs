@@ -27,7 +27,7 @@ use super::{
     catch_panic::catch_panic,
     deployment::{Deployment, RunContext},
     error::Halt,
-    live::{RunOutcome, RunResults},
+    live::RunOutcome,
     manual::manual_sequence,
     run::{Launch, Run, RunChannels},
     run_dir,
@@ -60,8 +60,6 @@ pub(super) enum RunFileError {
     PlanYaml(#[from] YamlError),
     #[error("failed to serialize the plan as JSON: {0}")]
     PlanJson(#[source] serde_json::Error),
-    #[error(transparent)]
-    RunJson(serde_json::Error),
     #[error("failed to write {}: {source}", .path.display())]
     Write { path: PathBuf, source: io::Error },
     #[error("the system clock is out of range: {0}")]
@@ -411,15 +409,13 @@ async fn analyze(dir: &Path, analysis: LiveAnalysis) -> Result<(RunOutcome, RunA
 fn conclude(analysis: &LiveAnalysis, dir: &Path) -> Result<(RunOutcome, RunAnalysis), RunFileError> {
     let analysis = analysis.finish(&dir.join(history::FILE_NAME))?;
     report::write_all(&analysis, dir)?;
-    let document = report::document(&analysis);
     let outcome = RunOutcome {
-        verdict: Some(analysis.verdict()),
+        verdict: Some(analysis.verdict),
         exit_code: i32::from(analysis.exit().code()),
         reasons: analysis.reason_texts(),
         summary: report::summary(&analysis, false),
         summary_coloured: report::summary(&analysis, true),
-        results: Some(RunResults::of(&analysis).into()),
-        run_json: document.to_json().map_err(RunFileError::RunJson)?,
+        results: Some(analysis.result.clone().into()),
         ..RunOutcome::default()
     };
     Ok((outcome, analysis))

@@ -2,11 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use firedrill_analysis::{
-    checks::{DataLoss, Finding, Verdict},
-    metrics::recovery::{ALL_CLIENTS, Row},
-    verdict::{BudgetResult, RunAnalysis},
-};
+use firedrill_analysis::{checks::Verdict, verdict::RunResult};
 use firedrill_core::{
     base::{Nanos, boxed},
     history::{
@@ -83,49 +79,16 @@ pub struct RunOutcome {
     pub exit_code: i32,
     /// Why the run did not pass.
     pub reasons: Vec<String>,
-    /// The contents of `run.json`. Empty if the run was not analyzed.
-    pub run_json: String,
     /// The human-readable summary. Empty if the run was not analyzed.
     pub summary: String,
     /// The summary with terminal colours.
     pub summary_coloured: String,
-    /// The checks, budgets and metrics. `None` if the run was not analyzed.
-    pub results: Option<Arc<RunResults>>,
+    /// The checks, budgets and metrics, as in `run.json`. `None` if the run was not analyzed.
+    pub results: Option<Arc<RunResult>>,
     /// Whether the run was asked to stop.
     pub interrupted: bool,
     /// Why traces or metrics did not reach the collector. It has no effect on the verdict.
     pub telemetry_warning: Option<String>,
-}
-
-/// The results of a run's analysis, without its history.
-#[derive(Debug, Default)]
-pub struct RunResults {
-    /// One result per check.
-    pub findings: Vec<Finding>,
-    /// One result per budget.
-    pub budgets: Vec<BudgetResult>,
-    /// The recovery metrics over all clients.
-    pub rows: Vec<Row>,
-    /// What became of the acknowledged writes.
-    pub data_loss: DataLoss,
-    /// Describes each result of a wait for recovery that the final metrics contradict.
-    pub contradicted_recoveries: Vec<String>,
-}
-
-impl RunResults {
-    pub(super) fn of(analysis: &RunAnalysis) -> Self {
-        Self {
-            findings: analysis.findings.clone(),
-            budgets: analysis.budgets.clone(),
-            rows: analysis
-                .rows()
-                .filter(|row| row.group == ALL_CLIENTS)
-                .cloned()
-                .collect(),
-            data_loss: DataLoss::count(&analysis.history),
-            contradicted_recoveries: analysis.contradicted_recoveries(),
-        }
-    }
 }
 
 /// The observable state of a run.

@@ -42,9 +42,7 @@ mod view;
 pub use cluster::ClusterGuard;
 pub use error::RunError;
 pub use handle::{ManualRunRequest, RunHandle, RunHandleError};
-pub use live::{
-    Feed, LiveEvent, OperationUpdate, RunOutcome, RunResults, Tick, describe_fault_change, describe_operation_change,
-};
+pub use live::{Feed, LiveEvent, OperationUpdate, RunOutcome, Tick, describe_fault_change, describe_operation_change};
 pub use load_share::LoadShare;
 pub use nodes::NodeInfo;
 pub use policy::Policy;

@@ -293,12 +293,12 @@ impl Load<'_> {
         run_thread.explain(run_thread.run().finish().await).await?;
         let ended = run_thread.ended().await;
         let read_error = |reason: String| Error::Harness(run_thread.report(&[reason]));
-        if ended.run_json.is_empty() {
+        if ended.results.is_none() {
             return Err(Error::from_outcome(&ended, run_thread.report(&ended.reasons)));
         }
         let analysis =
             firedrill_analysis::verdict::analyze(run_thread.dir()).map_err(|error| read_error(error.to_string()))?;
-        if analysis.exit() == Exit::Inconclusive && !analysis.contradicted_recoveries().is_empty() {
+        if analysis.exit() == Exit::Inconclusive && !analysis.contradicted_recoveries.is_empty() {
             return Err(Error::Inconclusive(run_thread.report(&ended.reasons)));
         }
         let passed = ended.exit_code == i32::from(Exit::Pass.code());

@@ -183,15 +183,11 @@ mod tests {
     #[test]
     fn negative_control_must_fail_as_expected() {
         let finding = |name, verdict| firedrill_analysis::checks::Finding {
-            warning: None,
             name,
             verdict,
-            assertions: 1,
-            violated: 0,
-            counterexample: None,
-            reason: None,
+            ..Default::default()
         };
-        let results = || crate::controller::RunResults {
+        let results = || firedrill_analysis::verdict::RunResult {
             findings: vec![finding("a", Verdict::Fail), finding("b", Verdict::Pass)],
             ..Default::default()
         };

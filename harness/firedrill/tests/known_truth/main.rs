@@ -23,11 +23,11 @@ use std::{
 use firedrill::{
     analysis::{
         metrics::{Measurement, recovery::Row},
-        verdict::BudgetVerdict,
+        verdict::{BudgetVerdict, RunResult},
     },
     base::lock,
     check::Verdict,
-    controller::{Controller, RunOutcome, RunResults, StartRequest},
+    controller::{Controller, RunOutcome, StartRequest},
     history::{self, Event, Phase},
 };
 use script::{Effect, Kind, Log, METRICS, Scope, Script, Truth, fault_id};
@@ -67,7 +67,7 @@ struct Run {
     script: Script,
     log: Log,
     outcome: RunOutcome,
-    results: Arc<RunResults>,
+    results: Arc<RunResult>,
 }
 
 impl Run {
@@ -179,8 +179,8 @@ impl Run {
     fn check_counts(&self, problems: &mut Vec<String>) {
         let (served, from) = (&self.log.served, self.log.injected[0]);
         let lost = served.iter().filter(|it| it.is_lost).count() as u64;
-        if self.script.kind != Kind::Registers && self.results.data_loss.lost != lost {
-            problems.push(format!("{lost} writes were lost, not {:?}", self.results.data_loss));
+        if self.script.kind != Kind::Registers && self.results.writes.lost != lost {
+            problems.push(format!("{lost} writes were lost, not {:?}", self.results.writes));
         }
         let during = served
             .iter()

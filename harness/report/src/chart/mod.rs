@@ -60,7 +60,7 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         left => LEFT,
         right => RIGHT,
         title => shortened(&plan.scenario, 60),
-        verdict => analysis.verdict().as_str(),
+        verdict => analysis.verdict.as_str(),
         verdict_word => verdict_word(analysis),
         seed => plan.seed,
         time_scale => plan.incident.as_ref().map_or(0, |it| it.time_scale),

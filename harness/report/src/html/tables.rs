@@ -8,7 +8,7 @@ use firedrill_analysis::{
         Measurement,
         recovery::{self, ALL_CLIENTS, RUN},
     },
-    verdict::{BudgetResult, BudgetVerdict, RunAnalysis},
+    verdict::{BudgetResult, BudgetVerdict, RunAnalysis, headline::is_main_row, result::RestartBreakdown},
     window::History,
 };
 use firedrill_core::{base::Nanos, history::FaultWindow};
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     fault_names,
-    headline::{TABLE_METRICS, class_label, distinct_rows, is_main_row},
+    headline::{TABLE_METRICS, class_label, distinct_rows},
     nodes, pod_restarts,
     timeline::milestones,
 };
@@ -58,7 +58,7 @@ pub(super) struct Section {
 /// Returns the sections that have rows.
 pub(super) fn sections(analysis: &RunAnalysis) -> Vec<Section> {
     let history = &analysis.history;
-    let nodes = nodes::rows(history).into_iter().map(Vec::from);
+    let nodes = nodes::rows(analysis).into_iter().map(Vec::from);
     let nodes = Table::new(&["node", "#attempts", "#errors", "at the end"], nodes);
     let sections = [
         ("Losses", loss_tables(analysis)),
@@ -80,12 +80,12 @@ pub(super) fn sections(analysis: &RunAnalysis) -> Vec<Section> {
 
 fn restarts(analysis: &RunAnalysis) -> Table {
     let parts = pod_restarts::PARTS.map(|part| format!("#{part}"));
-    let row = |it: pod_restarts::RestartBreakdown<'_>| {
-        let names = [it.node, it.fault.unwrap_or(NO_VALUE)].map(str::to_owned);
-        [&names[..], &it.cells()].concat()
+    let row = |it: &RestartBreakdown| {
+        let names = [it.node.as_str(), it.fault.as_deref().unwrap_or(NO_VALUE)].map(str::to_owned);
+        [&names[..], &pod_restarts::cells(it)].concat()
     };
     let columns = [&["node", "fault"].map(str::to_owned)[..], &parts].concat();
-    Table::new(&columns, pod_restarts::breakdowns(analysis).into_iter().map(row))
+    Table::new(&columns, analysis.pod_restarts.iter().map(row))
 }
 
 fn budgets(analysis: &RunAnalysis) -> Table {

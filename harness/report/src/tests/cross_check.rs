@@ -145,7 +145,7 @@ fn power_loss_must_meet_the_data() {
         // A small state file.
         (vec![used("n1"), recovery("n1", true, 30)], None),
     ] {
-        let reasons = run(Some("n1"), &events).reasons;
+        let reasons = run(Some("n1"), &events).result.reasons;
         let found = reasons
             .iter()
             .find_map(|it| it.strip_prefix("fault 1-power_loss missed the data of "));

@@ -82,7 +82,7 @@ fn budget_that_the_host_may_have_broken_is_inconclusive() {
         assert_eq!(analysis.exits(), [Exit::Inconclusive], "{cause}");
         let first = format!("the host was overloaded for 15.0 of 15.0 s: {cause}; repeat the run on a quieter host");
         assert_eq!(analysis.reasons[0].text, first);
-        assert!(analysis.blames_host());
+        assert!(analysis.blames_host);
     }
 }
 
@@ -134,8 +134,13 @@ fn overload_changes_neither_a_clear_failure_nor_a_pass_nor_a_violation() {
         assert_eq!(exit(budget, &busy(1.8)), Exit::Budget, "{budget}");
     }
     let passed = on_host(&script(), "send.downtime < 5s", &starved(), |_| {});
-    assert_eq!((passed.exit(), passed.blames_host()), (Exit::Pass, false));
-    assert!(passed.warnings().any(|it| it.starts_with("the host was overloaded")));
+    assert_eq!((passed.exit(), passed.blames_host), (Exit::Pass, false));
+    assert!(
+        passed
+            .warnings
+            .iter()
+            .any(|it| it.starts_with("the host was overloaded"))
+    );
     let corrupt = |events: &mut Vec<Event>| each(events, delivered_mut).next().unwrap().hash ^= 1;
     let violated = on_host(&script(), NEARLY_MET, &starved(), corrupt);
     assert_eq!(violated.exit(), Exit::Violation);
@@ -213,7 +218,7 @@ fn lag_voids_a_run_only_if_it_leaves_a_budget_undecided() {
     };
     let decided = lagging("send.p99 < 200ms");
     assert_eq!(decided.exit(), Exit::Pass, "{:?}", decided.reasons);
-    assert!(decided.warnings().any(|it| it.contains("lagged by 40.0 ms")));
+    assert!(decided.warnings.iter().any(|it| it.contains("lagged by 40.0 ms")));
     let undecided = lagging("send.p99 < 20ms");
     assert_eq!(undecided.exits(), [Exit::Inconclusive]);
     assert!(undecided.reasons[0].contains("lagged"), "{:?}", undecided.reasons);
@@ -229,7 +234,7 @@ fn failed_driver_is_listed_before_an_overload() {
         assert_eq!(analysis.exits(), [Exit::Inconclusive]);
         assert_eq!(analysis.reasons[0].text, "stalled for 3000 ms");
         assert_eq!(analysis.reasons.len(), 1 + usize::from(is_blamed));
-        assert_eq!(analysis.blames_host(), is_blamed);
+        assert_eq!(analysis.blames_host, is_blamed);
     }
 }
 

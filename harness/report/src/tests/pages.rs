@@ -126,7 +126,7 @@ fn zero_loss_is_shown_only_if_its_check_passed() {
     });
     let with_verdict = |verdict| {
         let mut analysis = analyze_script(&script());
-        let finding = analysis.findings.iter_mut().find(|it| it.name == "lost-acked");
+        let finding = analysis.result.findings.iter_mut().find(|it| it.name == "lost-acked");
         finding.unwrap().verdict = verdict;
         analysis
     };
@@ -197,8 +197,8 @@ fn page_stays_small_for_a_long_run_with_many_faults() {
     // Analyzing such a run would take minutes, so this repeats the results of a short one.
     analysis.history.ended = Nanos::from_millis(86_400_000);
     analysis.history.faults = vec![analysis.history.faults[0].clone(); 1000];
+    analysis.result.rows = vec![analysis.rows.clone(); 50].concat();
     for recovery in analysis.recovery.values_mut() {
-        recovery.rows = vec![recovery.rows.clone(); 50].concat();
         recovery.downtime.values_mut().for_each(|it| *it = it.repeat(5000));
     }
     let page = output(&analysis, "report.html");

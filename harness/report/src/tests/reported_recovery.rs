@@ -37,7 +37,7 @@ fn relapse_after_a_reported_recovery_is_inconclusive() {
     let mut sample = super::host::starved();
     (sample.at, sample.run_queue_ms) = (Nanos::from_millis(16_000), Some(15_000.0));
     let overloaded = analyze(true, Some((10_000, 12_000)), Some(Event::Host(sample)));
-    assert_eq!([relapsed.blames_host(), overloaded.blames_host()], [false, true]);
+    assert_eq!([relapsed.blames_host, overloaded.blames_host], [false, true]);
     let timed_out = analyze(false, Some((10_000, 12_000)), None);
     assert_eq!(timed_out.reason_texts(), [""; 0]);
 }
@@ -54,7 +54,7 @@ fn later_fault_or_abort_excuses_only_what_follows_it() {
     for action in actions {
         for (ms, count) in [(10_010, 0), (13_000, 1)] {
             let analysis = analyze(true, Some((10_000, 12_000)), Some(action(Nanos::from_millis(ms))));
-            assert_eq!(analysis.contradicted_recoveries().len(), count, "{ms}");
+            assert_eq!(analysis.contradicted_recoveries.len(), count, "{ms}");
         }
     }
 }

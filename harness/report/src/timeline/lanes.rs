@@ -4,7 +4,10 @@ use std::{cmp::Reverse, time::Duration};
 
 use firedrill_analysis::{
     metrics::{Measurement, losses::Losses, recovery::Outage},
-    verdict::RunAnalysis,
+    verdict::{
+        RunAnalysis,
+        headline::{is_main_class, slowest_recoveries},
+    },
     window::{History, SystemView},
 };
 use firedrill_core::{
@@ -14,10 +17,7 @@ use firedrill_core::{
 use serde::Serialize;
 
 use super::{milestones, ms};
-use crate::{
-    fault_names,
-    headline::{is_main_class, slowest_recoveries},
-};
+use crate::fault_names;
 
 /// The colour of a recovery that succeeded.
 pub(super) const RECOVERED: &str = "pass";
@@ -142,7 +142,7 @@ fn outages_of<'a>(analysis: &'a RunAnalysis, system: &SystemView) -> impl Iterat
     let recovery = analysis.recovery.get(&system.name);
     let classes = recovery.into_iter().flat_map(|it| &it.downtime);
     classes
-        .filter(|(class, _)| is_main_class(&analysis.history, class.name()))
+        .filter(|(class, _)| is_main_class(&analysis.history, **class))
         .map(|(class, outages)| (*class, outages.as_slice()))
 }
 

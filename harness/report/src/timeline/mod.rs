@@ -5,7 +5,11 @@
 mod lanes;
 mod milestones;
 
-use firedrill_analysis::window::{History, SystemView};
+use firedrill_analysis::{
+    metrics::series::{Bucket, width},
+    verdict::{RunAnalysis, headline::is_main_class},
+    window::{History, SystemView},
+};
 use firedrill_core::{
     base::{Nanos, millis},
     history::{Class, Phase},
@@ -16,12 +20,6 @@ pub(crate) use self::{
     lanes::{Bar, Lane},
     milestones::milestones,
 };
-use firedrill_analysis::{
-    metrics::series::{Bucket, width},
-    verdict::RunAnalysis,
-};
-
-use crate::headline::is_main_class;
 
 /// Defines the CSS classes that [`Bar::colour`] and [`ClassSeries::colour`] name.
 pub(crate) const PALETTE: &str = include_str!("palette.css");
@@ -135,7 +133,7 @@ impl ClassSeries {
         Self {
             name: class.name(),
             colour: colour(class),
-            main: is_main_class(history, class.name()),
+            main: is_main_class(history, class),
             offered: counts(|it| it.offered),
             ok: counts(|it| it.done_ok),
             failed: counts(|it| it.failed),

@@ -21,7 +21,6 @@ use firedrill_core::{
 };
 
 use super::Span;
-use crate::confirmed_data_loss;
 
 /// An outage is attributed to a fault that begins up to this much later.
 const ONSET_MARGIN: Duration = Duration::from_millis(250);
@@ -90,13 +89,13 @@ fn root(analysis: &RunAnalysis) -> Span {
     for (name, value) in super::run_attributes(&history.header) {
         span.set(name, value);
     }
-    let verdict = analysis.verdict().as_str();
+    let verdict = analysis.verdict.as_str();
     span.set("firedrill.seed", plan.seed);
     span.set("firedrill.backend", &plan.backend);
     span.set("firedrill.verdict", verdict);
     span.set("firedrill.exit_code", u64::from(analysis.exit().code()));
     span.set("test.case.result.status", verdict);
-    if let Some(loss) = confirmed_data_loss(analysis) {
+    if let Some(loss) = analysis.confirmed_data_loss() {
         span.set("firedrill.writes.acknowledged", loss.acknowledged);
         span.set("firedrill.writes.lost", loss.lost);
         span.set("firedrill.writes.unverified", loss.unverified);

@@ -23,7 +23,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use firedrill_analysis::{metrics::Measurement, verdict::RunAnalysis};
+use firedrill_analysis::{
+    metrics::Measurement,
+    verdict::{RunAnalysis, headline::is_main_row},
+};
 use firedrill_core::{
     base::{Exit, Nanos, expr},
     history::{
@@ -31,7 +34,7 @@ use firedrill_core::{
         Outcome, phase_name,
     },
 };
-use firedrill_report::{confirmed_data_loss, is_main_row, trace::run_attributes};
+use firedrill_report::trace::run_attributes;
 use opentelemetry::{KeyValue, metrics::Meter};
 
 use self::{
@@ -140,7 +143,7 @@ impl RunMetrics {
     pub(crate) fn on_end(&mut self, analysis: Option<&RunAnalysis>) {
         self.enter(None);
         let registry = &self.registry;
-        let (exit, verdict) = analysis.map_or((Exit::Internal, "unknown"), |it| (it.exit(), it.verdict().as_str()));
+        let (exit, verdict) = analysis.map_or((Exit::Internal, "unknown"), |it| (it.exit(), it.verdict.as_str()));
         if let Some(analysis) = analysis {
             self.on_analysis(analysis);
         }
@@ -175,7 +178,7 @@ impl RunMetrics {
                 _ => {}
             }
         }
-        if let Some(loss) = confirmed_data_loss(analysis) {
+        if let Some(loss) = analysis.confirmed_data_loss() {
             registry.set(&WRITES, &["acknowledged"], float(loss.acknowledged));
             registry.set(&WRITES, &["lost"], float(loss.lost));
             registry.set(&WRITES, &["unverified"], float(loss.unverified));

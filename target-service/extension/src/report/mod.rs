@@ -3,8 +3,11 @@
 mod discovery;
 mod registry;
 
-use firedrill_analysis::window::History;
-use firedrill_report::{ReportExtension, Section, register_report_extension};
+use firedrill_analysis::{
+    register_report_extension,
+    verdict::result::{ReportExtension, Section},
+    window::History,
+};
 use serde::Serialize;
 use serde_json::json;
 

@@ -11,7 +11,7 @@ use firedrill_core::{
     base::{Nanos, millis},
     history::{Class, FaultWindow, Migration, MigrationMove, MigrationPhase, Outcome, Phase, ProgressCounts},
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     metrics::{
@@ -54,7 +54,7 @@ const CUTTING_OVER: &[&str] = &[
 const CUT_OVER_TAIL: Duration = Duration::from_secs(1);
 
 /// Metrics of one admin operation.
-#[derive(Clone, Debug, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct OperationMetrics {
     /// The id of the step that started the operation.
     pub id: String,
@@ -66,7 +66,8 @@ pub struct OperationMetrics {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation: Option<u64>,
     /// `completed`, `aborted`, `stopped` or `unknown`.
-    pub outcome: &'static str,
+    #[serde(deserialize_with = "crate::static_name::read")]
+    pub outcome: crate::static_name::StaticName,
     /// Why the operation ended as it did.
     pub reason: String,
     /// When it began, in milliseconds since the start of the run.
@@ -85,7 +86,7 @@ pub struct OperationMetrics {
     /// Its phases, in order.
     pub phases: Vec<PhaseMetrics>,
     /// The individual moves of the operation.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moves: Vec<MoveMetrics>,
     /// Longest time without a success for any one shard during a cut-over. Null if there was no traffic then.
     pub cut_over_gap_ms: Option<f64>,
@@ -120,7 +121,7 @@ impl OperationMetrics {
 }
 
 /// Amounts processed, and their rates.
-#[derive(Clone, Copy, Debug, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Rates {
     /// The number of items.
     pub items: u64,
@@ -133,7 +134,7 @@ pub struct Rates {
 }
 
 /// Metrics of one move within an operation.
-#[derive(Clone, Debug, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct MoveMetrics {
     /// Operation number assigned by the system.
     pub operation: u64,
@@ -144,7 +145,8 @@ pub struct MoveMetrics {
     /// The destination node.
     pub to: String,
     /// `completed`, `aborted` or `unknown`.
-    pub outcome: &'static str,
+    #[serde(deserialize_with = "crate::static_name::read")]
+    pub outcome: crate::static_name::StaticName,
     /// Its phases, in order.
     pub phases: Vec<MovePhaseMetrics>,
     /// Longest time without a success for this shard during its cut-over. Null if there was no traffic then.
@@ -158,7 +160,7 @@ pub struct MoveMetrics {
 }
 
 /// One phase of a move.
-#[derive(Clone, Debug, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct MovePhaseMetrics {
     /// The name that the system gave the phase.
     pub name: String,
@@ -171,7 +173,7 @@ pub struct MovePhaseMetrics {
 }
 
 /// One phase of an operation.
-#[derive(Clone, Debug, Serialize, schemars::JsonSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct PhaseMetrics {
     /// The name that the system gave the phase.
     pub name: String,

@@ -70,7 +70,7 @@ fn two_systems() -> (Header, Vec<Event>) {
 /// Returns the result of the one budget `text`.
 fn result_of(text: &str, (mut header, events): (Header, Vec<Event>)) -> BudgetResult {
     header.plan.expect.slo = exprs(&[text]);
-    analyze_events(header, events, None).budgets.remove(0)
+    analyze_events(header, events, None).result.budgets.remove(0)
 }
 
 #[test]

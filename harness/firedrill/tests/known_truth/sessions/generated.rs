@@ -475,7 +475,7 @@ async fn check(seed: u64) -> bool {
         assert_eq!(results.budgets[4].actual, Measurement::count(closed as f64), "{what}");
     }
 
-    let (loss, is_read) = (results.data_loss, script.features.read != Read::Missing);
+    let (loss, is_read) = (results.writes, script.features.read != Read::Missing);
     assert_eq!(
         loss.delivery_only,
         if is_read { 0 } else { loss.acknowledged },

@@ -2,8 +2,9 @@
 
 use std::sync::LazyLock;
 
-use firedrill_analysis::window::History;
 use firedrill_core::registry::{inventory, merge};
+
+use crate::window::History;
 
 /// An addition to the analysis of every run. Register it with
 /// [`register_report_extension!`](crate::register_report_extension).
@@ -28,11 +29,11 @@ pub struct Section {
     pub lines: Vec<String>,
 }
 
-/// Registers a [`ReportExtension`](crate::ReportExtension). The argument must be a constant expression.
+/// Registers a [`ReportExtension`](crate::verdict::result::ReportExtension). The argument must be a constant expression.
 #[macro_export]
 macro_rules! register_report_extension {
     ($extension:expr) => {
-        $crate::inventory::submit! { $crate::Registered(&$extension) }
+        $crate::inventory::submit! { $crate::verdict::result::Registered(&$extension) }
     };
 }
 
@@ -42,7 +43,7 @@ pub struct Registered(pub &'static dyn ReportExtension);
 inventory::collect!(Registered);
 
 /// Returns the registered extensions in name order.
-pub(crate) fn all() -> &'static [&'static dyn ReportExtension] {
+fn all() -> &'static [&'static dyn ReportExtension] {
     static ALL: LazyLock<Vec<&'static dyn ReportExtension>> = LazyLock::new(|| {
         let registered = inventory::iter::<Registered>.into_iter().map(|it| it.0);
         merge("report extension", [], registered, |it| it.name())
@@ -51,6 +52,6 @@ pub(crate) fn all() -> &'static [&'static dyn ReportExtension] {
 }
 
 /// Returns the sections of all extensions.
-pub(crate) fn sections(history: &History) -> impl Iterator<Item = Section> {
+pub(super) fn sections(history: &History) -> impl Iterator<Item = Section> {
     all().iter().flat_map(move |it| it.sections(history))
 }

@@ -1,0 +1,68 @@
+//! Finds the errors that clients saw most often. For example: `status 401` occurred 200 times, on n1 and n2.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
+
+use firedrill_core::history::is_application_error;
+use serde::{Deserialize, Serialize};
+
+use crate::{verdict::validity::driver_failure, window::History};
+
+const ERRORS_MAX: usize = 5;
+
+/// How often one error occurred on one system.
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct CommonError {
+    /// The system.
+    pub system: String,
+    /// The error's text.
+    pub error: String,
+    /// Attempts and health checks that ended with the error.
+    pub count: u64,
+    /// The nodes they were sent to, where known.
+    pub nodes: BTreeSet<String>,
+}
+
+/// Returns the most common errors, the most frequent first. After a driver's failure they may all be its own.
+pub(super) fn most_common(history: &History) -> Vec<CommonError> {
+    if driver_failure(history).is_some() {
+        return Vec::new();
+    }
+    let mut errors = BTreeMap::new();
+    for system in history.systems.values() {
+        let attempts = system
+            .attempt_counts()
+            .map(|(it, count)| (it.error.as_deref(), it.node.as_deref(), count));
+        let attempts: Vec<_> = attempts.collect();
+        // Failed health checks are normal for a node that never serves.
+        let served: BTreeSet<_> = attempts
+            .iter()
+            .filter(|it| it.0.is_none())
+            .filter_map(|it| it.1)
+            .collect();
+        let checks = system
+            .health_checks
+            .iter()
+            .filter(|it| served.contains(it.node.as_str()));
+        let checks = checks.map(|it| (it.error.as_deref(), Some(it.node.as_str()), 1));
+        for (error, node, count) in attempts.into_iter().chain(checks) {
+            let Some(error) = error.filter(|_| !is_application_error(error)) else {
+                continue;
+            };
+            let entry = errors.entry((&system.name, error)).or_insert_with(|| CommonError {
+                system: system.name.clone(),
+                error: error.to_owned(),
+                count: 0,
+                nodes: BTreeSet::new(),
+            });
+            entry.count += count;
+            entry.nodes.extend(node.map(str::to_owned));
+        }
+    }
+    let mut errors: Vec<_> = errors.into_values().collect();
+    errors.sort_by_key(|it| Reverse(it.count));
+    errors.truncate(ERRORS_MAX);
+    errors
+}

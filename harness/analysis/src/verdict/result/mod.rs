@@ -1,0 +1,24 @@
+//! The result of a run. run.json is a serialized [`RunResult`], and the reports and the gRPC messages are made from one.
+//!
+//! ```text
+//! let result: RunResult = serde_json::from_str(&fs::read_to_string("runs/leader-kill/42/run.json")?)?;
+//! let violated = result.findings.iter().filter(|it| it.verdict == Verdict::Fail).count();
+//! ```
+
+mod assemble;
+mod data_loss;
+mod errors;
+mod extension;
+mod faults;
+mod model;
+mod nodes;
+mod pod_restarts;
+
+pub(super) use assemble::assemble;
+pub(super) use data_loss::checked_data_loss;
+pub use errors::CommonError;
+pub use extension::{Registered, ReportExtension, Section};
+pub use faults::FaultSummary;
+pub use model::{RunResult, SCHEMA};
+pub use nodes::NodeSummary;
+pub use pod_restarts::RestartBreakdown;
