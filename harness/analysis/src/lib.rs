@@ -6,10 +6,11 @@
 //! ```
 //!
 //! [`verdict::Analyzer`] takes one event at a time, during the run or from its file, so `firedrill run` and
-//! `firedrill check` always agree.
+//! `firedrill check` always agree. Its result is a [`verdict::RunResult`], and [`runs`] combines the results of many runs.
 
 pub mod checks;
 pub mod metrics;
+pub mod runs;
 mod static_name;
 pub mod verdict;
 pub mod window;

@@ -6,9 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill_analysis::{checks::Verdict, verdict::RunResult};
+use firedrill_analysis::{
+    checks::Verdict,
+    runs::{Readings, spreads},
+    verdict::RunResult,
+};
 use firedrill_core::base::Exit;
-use firedrill_report::{self as report, Readings};
+use firedrill_report as report;
 use serde_json::{Value, json};
 
 use crate::error::FileError;
@@ -170,7 +174,7 @@ pub(crate) fn summary(done: &[Outcome], exit: Exit, stopped: Option<&str>) -> Va
         "runs": runs,
         "excluded": readings.excluded,
         "inconclusive": readings.inconclusive,
-        "metrics": report::spreads(&readings),
+        "metrics": spreads(&readings),
     })
 }
 

@@ -6,8 +6,9 @@ use firedrill::{
     plan,
     scenario::{self, LoadedScenario, OnSystemError},
 };
+use firedrill_analysis::runs::{OutageVerdict, Scorecard, ScorecardRow};
 use firedrill_core::base::Exit;
-use firedrill_report::{OutageVerdict, Scorecard, ScorecardRow};
+use firedrill_report::{headline_cells, scorecard_html};
 
 use crate::{
     batch::{Job, Outcome},
@@ -74,7 +75,10 @@ impl Catalogue {
             rows,
         };
         let json = serde_json::to_string_pretty(&card).or_exit(Exit::Internal)?;
-        for (name, text) in [(JSON_FILE, json), (HTML_FILE, card.html().or_exit(Exit::Internal)?)] {
+        for (name, text) in [
+            (JSON_FILE, json),
+            (HTML_FILE, scorecard_html(&card).or_exit(Exit::Internal)?),
+        ] {
             let file = dir.join(name);
             let written = fs::create_dir_all(dir).and_then(|()| fs::write(&file, text));
             written.or_fail_to(format!("write {}", file.display()), Exit::Internal)?;
@@ -129,7 +133,13 @@ fn row(outage: &str, outcome: Option<&Outcome>, batch_dir: &Path) -> ScorecardRo
         .and_then(|it| it.strip_prefix(batch_dir).ok())
         .unwrap_or(dir);
     match firedrill_analysis::verdict::analyze(dir) {
-        Ok(analysis) => ScorecardRow::of(outage, relative.display().to_string(), *exit, &analysis),
+        Ok(analysis) => ScorecardRow::of(
+            outage,
+            relative.display().to_string(),
+            *exit,
+            &analysis,
+            headline_cells(&analysis),
+        ),
         Err(error) => ScorecardRow::without_run(outage, OutageVerdict::Inconclusive, error.to_string()),
     }
 }

@@ -3,9 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use firedrill_analysis::verdict::analyze;
+use firedrill_analysis::{
+    runs::{Comparison, METRICS, OutageChange, OutageVerdict, Readings, Scorecard, compare, describe_runs},
+    verdict::analyze,
+};
 use firedrill_core::base::{Exit, did_you_mean};
-use firedrill_report::{self as report, METRICS, OutageChange, OutageComparison, Readings, Scorecard};
+use firedrill_report::{comparison_table, outage_comparison_table};
 
 use crate::{
     catalogue,
@@ -107,7 +110,7 @@ pub(crate) fn main(args: &Args) -> Ended {
     if args.mitigation {
         b = b.relabel_as(&a).or_exit(Exit::Usage)?;
     }
-    let comparison = report::compare(&a, &b, &args.metrics);
+    let comparison = compare(&a, &b, &args.metrics);
     if comparison.metrics.is_empty() {
         note(&format!(
             "{} and {} have no metric in common; they must contain runs of the same scenario, or use \
@@ -122,14 +125,14 @@ pub(crate) fn main(args: &Args) -> Ended {
     }
     match args.format {
         Format::Human => {
-            let count = |readings: &Readings| report::runs(readings.runs.values().sum());
+            let count = |readings: &Readings| describe_runs(readings.runs.values().sum());
             out(&format!(
                 "A  {}, {}\nB  {}, {}\n\n{}",
                 args.a.display(),
                 count(&a),
                 args.b.display(),
                 count(&b),
-                comparison.table()
+                comparison_table(&comparison)
             ));
         }
         Format::Json => out_json(&comparison.document()),
@@ -140,11 +143,11 @@ pub(crate) fn main(args: &Args) -> Ended {
 }
 
 /// Returns the exit code and its reason, unless the runs show that B is no worse than A.
-fn verdict(args: &Args, a: &Readings, b: &Readings, comparison: &report::Comparison) -> Option<(Exit, String)> {
+fn verdict(args: &Args, a: &Readings, b: &Readings, comparison: &Comparison) -> Option<(Exit, String)> {
     if b.violated > 0 {
         Some((
             Exit::Violation,
-            format!("{} of B violated a check", report::runs(b.violated)),
+            format!("{} of B violated a check", describe_runs(b.violated)),
         ))
     } else if comparison.is_worse() {
         Some((Exit::Budget, "B is worse than A".to_owned()))
@@ -153,7 +156,7 @@ fn verdict(args: &Args, a: &Readings, b: &Readings, comparison: &report::Compari
     } else if b.failed > 0 && (a.failed == 0 || args.strict) {
         Some((
             Exit::Budget,
-            format!("{} of B exceeded a budget", report::runs(b.failed)),
+            format!("{} of B exceeded a budget", describe_runs(b.failed)),
         ))
     } else {
         why_undecided(args, a, b, comparison).map(|why| (Exit::Inconclusive, format!("inconclusive: {why}")))
@@ -161,7 +164,7 @@ fn verdict(args: &Args, a: &Readings, b: &Readings, comparison: &report::Compari
 }
 
 /// Returns why B may be worse than A although no metric shows it.
-fn why_undecided(args: &Args, a: &Readings, b: &Readings, comparison: &report::Comparison) -> Option<String> {
+fn why_undecided(args: &Args, a: &Readings, b: &Readings, comparison: &Comparison) -> Option<String> {
     let is_uncovered = |scenario: &&String| {
         let own = comparison.metrics.iter().filter(|it| it.key.scenario == **scenario);
         let names = Vec::from_iter(own.map(|it| it.key.metric().trim_end_matches("_ms")));
@@ -186,10 +189,7 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
         OutageChange::Unknown => Some(Exit::Inconclusive),
         OutageChange::Better | OutageChange::Same => None,
     }));
-    if outages
-        .iter()
-        .all(|it| it.b.verdict == report::OutageVerdict::NotApplicable)
-    {
+    if outages.iter().all(|it| it.b.verdict == OutageVerdict::NotApplicable) {
         note("inconclusive: no outage applies to B");
         exits.push(Exit::Inconclusive);
     }
@@ -206,7 +206,7 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
     let times = match args.strict || !args.metrics.is_empty() || (is_repeated(a) && is_repeated(b)) {
         true => {
             let (a, b) = (read(&dirs[0], a)?, read(&dirs[1], b)?);
-            let times = report::compare(&a, &b, &args.metrics);
+            let times = compare(&a, &b, &args.metrics);
             // An outage that fails on both sides is no regression, unless every run must pass.
             let undecided = why_undecided(args, &a, &b, &times).map(|why| (Exit::Inconclusive, why));
             let (exit, why) = if args.strict {
@@ -229,10 +229,10 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
             a.system,
             args.b.display(),
             b.system,
-            OutageComparison::table(&outages),
+            outage_comparison_table(&outages),
             times.map_or(
                 "  `change` covers verdicts and loss; to test the times too, run both with --repeat\n".to_owned(),
-                |it| it.table()
+                |it| comparison_table(&it)
             ),
         )),
         Format::Json => out_json(
@@ -337,7 +337,7 @@ mod tests {
             "one run is too few"
         );
         let (before, slow) = (readings(&at("before")).unwrap().0, readings(&at("slow")).unwrap().0);
-        let table = report::compare(&before, &slow, &["downtime".to_owned()]).table();
+        let table = comparison_table(&compare(&before, &slow, &["downtime".to_owned()]));
         let line = table
             .lines()
             .find(|line| line.contains("send downtime"))
@@ -374,7 +374,7 @@ mod tests {
             ("all_clear_after_heal", none, none, false, Some(Exit::Inconclusive)),
         ] {
             let metrics = vec!["downtime".to_owned(), metric.to_owned()];
-            let comparison = report::compare(&with(a), &with(b), &metrics);
+            let comparison = compare(&with(a), &with(b), &metrics);
             let args = Args {
                 a: PathBuf::new(),
                 b: PathBuf::new(),

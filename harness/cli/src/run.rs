@@ -434,7 +434,7 @@ async fn run_all(
         (Some(Ok(card)), _) if args.format == Format::Json => summary["scorecard"] = serde_json::json!(card),
         (Some(Ok(card)), Some(dir)) => out(&format!(
             "\n{}\n{}\n",
-            card.table(),
+            firedrill_report::scorecard_table(&card),
             dir.join(catalogue::HTML_FILE).display()
         )),
         (_, Some(_)) => note(&batch::table(&done, exit)),

@@ -95,6 +95,12 @@ pub(crate) fn answers(analysis: &RunAnalysis) -> [Answer; 3] {
     [time, down, writes_lost(analysis)]
 }
 
+/// Returns the worst time to recover, the worst downtime and the lost writes, each in a few words.
+#[must_use]
+pub fn headline_cells(analysis: &RunAnalysis) -> [String; 3] {
+    answers(analysis).map(|it| it.values.first().map_or(it.status, |it| &it.text).to_owned())
+}
+
 /// Returns the verdict as the reports show it.
 pub(crate) fn verdict_word(analysis: &RunAnalysis) -> &'static str {
     match (analysis.verdict, analysis.exit()) {

@@ -1,9 +1,9 @@
 //! Renders the analysis of a run: the report files ([`OUTPUTS`]) and the terminal [`summary`].
 //!
-//! [`Readings`] collects the metrics of many runs for [`spreads`] and [`compare`].
+//! It also renders the results of many runs, such as the [`comparison_table`]. `firedrill-analysis` computes all results.
 
 mod chart;
-mod compare;
+mod columns;
 mod csv;
 mod errors;
 mod fault_names;
@@ -17,21 +17,17 @@ mod operation_tests;
 #[cfg(feature = "otlp")]
 mod otlp;
 mod pod_restarts;
-mod readings;
 mod render_error;
-mod scorecard;
+mod runs;
 mod sparkline;
-mod spread;
 mod terminal;
 #[cfg(test)]
 mod tests;
 mod timeline;
 pub mod trace;
 
-pub use compare::{Change, Comparison, MetricComparison, compare, runs};
 pub use files::{ALL as OUTPUTS, Output, write_all};
-pub use readings::{Key, METRICS, Readings, RelabelError, Unit};
+pub use headline::headline_cells;
 pub use render_error::RenderError;
-pub use scorecard::{OutageChange, OutageComparison, OutageVerdict, Scorecard, ScorecardRow, ScorecardRun};
-pub use spread::{Spread, spread_table, spreads};
+pub use runs::{comparison_table, outage_comparison_table, scorecard_html, scorecard_table, spread_table};
 pub use terminal::summary;

@@ -2,30 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use firedrill_analysis::{
-    checks::Verdict,
-    metrics::Measurement,
-    verdict::{BudgetVerdict, RunAnalysis, headline::slowest_recoveries},
-};
-use firedrill_core::base::Exit;
-use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
+use firedrill_core::{base::Exit, history::FaultWindow};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    fault_names::nodes_hit, headline::answers, html::STYLE, render_error::RenderError, spread::aligned,
-    timeline::PALETTE,
+    checks::Verdict,
+    metrics::Measurement,
+    verdict::{BudgetVerdict, RunAnalysis, headline::slowest_recoveries},
+    window::History,
 };
 
 /// The amount of a loss varies between runs, so only a larger increase counts.
 pub(crate) const LOSS_FACTOR: u32 = 10;
-const COLUMNS: [&str; 6] = [
-    "outage",
-    "verdict",
-    "time to recover",
-    "downtime",
-    "writes lost",
-    "nodes hit",
-];
 
 /// How a system fared in an outage, from the best result to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -41,18 +29,6 @@ pub enum OutageVerdict {
     Inconclusive,
     /// A check was violated or a budget exceeded.
     Fail,
-}
-
-impl OutageVerdict {
-    const fn label(self) -> &'static str {
-        match self {
-            Self::Pass => "pass",
-            Self::NotApplicable => "does not apply",
-            Self::NotRun => "not run",
-            Self::Inconclusive => "inconclusive",
-            Self::Fail => "FAIL",
-        }
-    }
 }
 
 /// One run of an outage, or the reason why there is none.
@@ -100,13 +76,12 @@ impl ScorecardRow {
         }
     }
 
-    /// Returns the row of a run that ended with `exit`.
+    /// Returns the row of a run that ended with `exit`. `headline` becomes [`ScorecardRun::headline`].
     #[must_use]
-    pub fn of(outage: &str, dir: String, exit: Exit, analysis: &RunAnalysis) -> Self {
-        let answers = answers(analysis);
+    pub fn of(outage: &str, dir: String, exit: Exit, analysis: &RunAnalysis, headline: [String; 3]) -> Self {
         let times = slowest_recoveries(analysis).into_iter().map(|it| it.time);
         let slowest = times.fold(Measurement::None, Measurement::longer);
-        let is_measured = !answers[0].values.is_empty() && matches!(slowest, Measurement::Value { .. });
+        let had_fault = analysis.faults.iter().any(|it| it.effective_ms.is_some());
         let checks = analysis.findings.iter().filter(|it| it.verdict == Verdict::Fail);
         let budgets = analysis.budgets.iter().filter(|it| it.verdict == BudgetVerdict::Fail);
         let loss = analysis
@@ -129,8 +104,8 @@ impl ScorecardRow {
                     .iter()
                     .flat_map(|it| nodes_hit(&analysis.history, it))
                     .collect(),
-                headline: answers.map(|it| it.values.first().map_or(it.status, |it| &it.text).to_owned()),
-                time_to_recover_ms: is_measured.then(|| slowest.rank()),
+                headline,
+                time_to_recover_ms: slowest.value().filter(|_| had_fault),
                 lost: loss.map(|it| it.lost),
                 failures: checks
                     .map(|it| it.name.to_owned())
@@ -140,26 +115,29 @@ impl ScorecardRow {
         }
     }
 
-    fn cells(&self) -> Vec<String> {
-        let first = [self.outage.clone(), self.verdict.label().to_owned()];
-        first
-            .into_iter()
-            .chain(self.run.iter().flat_map(|it| it.headline.clone()))
-            .chain(
-                self.run
-                    .iter()
-                    .map(|it| Vec::from_iter(it.nodes_hit.iter().cloned()).join(", ")),
-            )
-            .collect()
-    }
-
     fn lost(&self) -> Option<u64> {
         self.run.as_ref()?.lost
     }
 
-    fn time_ms(&self) -> Option<f64> {
+    /// Returns the time to recover in milliseconds, if the system recovered and the time was measured.
+    #[must_use]
+    pub fn time_ms(&self) -> Option<f64> {
         self.run.as_ref()?.time_to_recover_ms
     }
+}
+
+/// Returns the nodes that a fault hit. Of links such as `n1->n2/peer`, these are the nodes that all links have in common,
+/// as with an isolated node, or else all their ends.
+fn nodes_hit(history: &History, fault: &FaultWindow) -> BTreeSet<String> {
+    let system = history.systems.get(&fault.system).filter(|_| fault.effective.is_some());
+    let nodes = BTreeSet::from_iter(system.iter().flat_map(|it| &it.processes).map(|it| it.node.as_str()));
+    let ends = |target: &str| {
+        let link = target.split_once('/').map_or(target, |(link, _plane)| link);
+        BTreeSet::from_iter(link.split("->").filter(|it| nodes.contains(it)).map(str::to_owned))
+    };
+    let each = fault.targets.iter().map(|target| ends(target));
+    let common = each.clone().reduce(|a, b| &a & &b).filter(|it| !it.is_empty());
+    common.unwrap_or_else(|| each.flatten().collect())
 }
 
 /// The contents of scorecard.json.
@@ -172,50 +150,6 @@ pub struct Scorecard {
 }
 
 impl Scorecard {
-    fn totals(&self) -> String {
-        let verdicts = BTreeSet::from_iter(self.rows.iter().map(|it| it.verdict)).into_iter();
-        let count = |verdict| self.rows.iter().filter(|it| it.verdict == verdict).count();
-        Vec::from_iter(verdicts.map(|it| format!("{}: {}", it.label(), count(it)))).join(" · ")
-    }
-
-    /// Formats it for the terminal.
-    #[must_use]
-    pub fn table(&self) -> String {
-        let mut lines = vec![COLUMNS.map(str::to_owned).to_vec()];
-        lines.extend(self.rows.iter().map(ScorecardRow::cells));
-        let reasons = self
-            .rows
-            .iter()
-            .filter_map(|it| Some(format!("  {}: {}\n", it.outage, it.reason.as_ref()?.lines().next()?)));
-        format!(
-            "Outages on {}   {}\n\n{}\n{}",
-            self.system,
-            self.totals(),
-            aligned(&lines),
-            String::from_iter(reasons)
-        )
-    }
-
-    /// Renders a self-contained page that links to each run's report.
-    ///
-    /// # Errors
-    /// Fails if the template cannot be rendered.
-    pub fn html(&self) -> Result<String, RenderError> {
-        let mut environment = Environment::new();
-        environment.set_auto_escape_callback(|_| AutoEscape::Html);
-        let page = environment
-            .template_from_str(include_str!("html/scorecard.html.jinja"))?
-            .render(context! {
-                card => Value::from(Serde(self)),
-                columns => Value::from_iter(COLUMNS),
-                labels => Value::from_iter(self.rows.iter().map(|it| it.verdict.label())),
-                totals => self.totals(),
-                longest_ms => self.rows.iter().filter_map(ScorecardRow::time_ms).fold(1.0, f64::max),
-                style => Value::from_safe_string(format!("{PALETTE}{STYLE}")),
-            })?;
-        Ok(page)
-    }
-
     /// Returns the outage's slowest run with the worst verdict. It gets the failures and the highest loss of all runs.
     fn worst(&self, outage: &str) -> ScorecardRow {
         let rows = || self.rows.iter().filter(|it| it.outage == outage);
@@ -290,35 +224,18 @@ impl OutageComparison {
         };
         Self { a, b, change }
     }
-
-    /// Formats comparisons for the terminal.
-    #[must_use]
-    pub fn table(all: &[Self]) -> String {
-        let head = [
-            "outage",
-            "A",
-            "B",
-            "A recovers in",
-            "B recovers in",
-            "A lost",
-            "B lost",
-            "change",
-        ];
-        let mut lines = vec![head.map(str::to_owned).to_vec()];
-        for Self { a, b, change } in all {
-            let pair =
-                |column: usize| [a, b].map(|it| it.cells().get(column).cloned().unwrap_or_else(|| "–".to_owned()));
-            let mut line = vec![a.outage.clone()];
-            line.extend([1, 2, 4].into_iter().flat_map(pair));
-            line.push(format!("{change:?}").to_lowercase());
-            lines.push(line);
-        }
-        aligned(&lines)
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use firedrill_core::{
+        base::Nanos,
+        history::{
+            Event, ProcessChange, ProcessEvent,
+            synthetic::{Effect, OutageSpec, Script},
+        },
+    };
+
     use super::{OutageChange::*, OutageVerdict::*, *};
 
     fn card(runs: &[(OutageVerdict, Option<u64>)]) -> Scorecard {
@@ -374,7 +291,30 @@ mod tests {
     }
 
     #[test]
-    fn page_escapes_reasons() {
-        assert!(card(&[(Fail, None)]).html().unwrap().contains("&lt;b&gt;"));
+    fn isolated_node_is_hit_but_not_its_peers() {
+        let script = Script {
+            outages: vec![OutageSpec::ms(5000, 6000, Effect::Refuse)],
+            ..Script::default()
+        };
+        let started = ["n1", "n2", "n3"].map(|node| {
+            Event::Process(ProcessEvent {
+                at: Nanos(0),
+                system: "main".to_owned(),
+                node: node.to_owned(),
+                pid: 1,
+                change: ProcessChange::Started,
+            })
+        });
+        let history = History::new(script.header(), [script.events(), started.into()].concat());
+        for (targets, expected) in [
+            ("n1 n3", "n1 n3"),
+            ("n1->n2/peer n2->n1/peer n2->n3/peer n3->n2/peer", "n2"),
+            ("n1->n2/peer n2->n3/peer n3->n1/peer", "n1 n2 n3"),
+            ("clients", ""),
+        ] {
+            let mut fault = history.faults[0].clone();
+            fault.targets = targets.split(' ').map(str::to_owned).collect();
+            assert_eq!(Vec::from_iter(nodes_hit(&history, &fault)).join(" "), expected);
+        }
     }
 }

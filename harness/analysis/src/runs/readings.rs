@@ -2,9 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_analysis::{metrics::Measurement, verdict::RunResult};
 use firedrill_core::base::Exit;
 use serde::Serialize;
+
+use crate::{
+    metrics::{
+        Measurement,
+        recovery::{ALL_CLIENTS, RUN},
+    },
+    verdict::RunResult,
+};
 
 /// The metric for the time to impact, which is the only one for which higher is better.
 pub(crate) const TIME_TO_IMPACT: &str = "time_to_impact_ms";
@@ -102,8 +109,8 @@ impl Key {
     /// Returns whether tables show this metric: it covers the whole run, all clients and a class under load.
     #[must_use]
     pub fn is_headline(&self) -> bool {
-        self.fault == firedrill_analysis::metrics::recovery::RUN
-            && self.group == firedrill_analysis::metrics::recovery::ALL_CLIENTS
+        self.fault == RUN
+            && self.group == ALL_CLIENTS
             && (self.metric() == WRITES_LOST
                 || firedrill_core::history::Class::named(&self.class).is_some_and(|class| class.info().headline))
     }
@@ -184,9 +191,9 @@ impl Readings {
             let key = Key {
                 scenario: run.scenario.clone(),
                 system: system.clone(),
-                fault: firedrill_analysis::metrics::recovery::RUN.to_owned(),
+                fault: RUN.to_owned(),
                 class: String::new(),
-                group: firedrill_analysis::metrics::recovery::ALL_CLIENTS.to_owned(),
+                group: ALL_CLIENTS.to_owned(),
                 place: METRICS.len() - 1,
             };
             #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
@@ -263,57 +270,11 @@ impl Readings {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use firedrill_analysis::{checks::Verdict, metrics::recovery::Row};
-    use serde_json::{Value, json};
+mod tests {
+    use serde_json::json;
 
     use super::*;
-
-    /// Returns a result whose only row has this downtime.
-    pub(crate) fn run(downtime: &Value, exit_code: u8) -> RunResult {
-        let versions = [("firedrill", "0.1.0"), ("build", "release")];
-        RunResult {
-            scenario: "drill".to_owned(),
-            backend: "process".to_owned(),
-            verdict: if exit_code == 0 {
-                Verdict::Pass
-            } else {
-                Verdict::Unknown
-            },
-            exit_code,
-            versions: versions.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-            rows: vec![Row {
-                fault: "run".to_owned(),
-                system: "main".to_owned(),
-                class: "send",
-                group: "all".to_owned(),
-                downtime_ms: serde_json::from_value(downtime.clone()).unwrap(),
-                relapses: Measurement::count(0.0),
-                bounds_ms: [("downtime_ms".to_owned(), 20.0)].into(),
-                ..Row::default()
-            }],
-            ..RunResult::default()
-        }
-    }
-
-    pub(crate) fn readings(downtimes: &[Value]) -> Readings {
-        let mut readings = Readings::default();
-        for downtime in downtimes {
-            readings.add_run(Some(&run(downtime, 0)));
-        }
-        readings
-    }
-
-    pub(crate) fn downtime() -> Key {
-        Key {
-            scenario: "drill".to_owned(),
-            system: "main".to_owned(),
-            fault: "run".to_owned(),
-            class: "send".to_owned(),
-            group: "all".to_owned(),
-            place: METRICS.iter().position(|(name, _)| *name == "downtime_ms").unwrap(),
-        }
-    }
+    use crate::runs::testing::{downtime, readings, run};
 
     #[test]
     fn keeps_every_kind_of_reading() {
@@ -380,7 +341,7 @@ pub(crate) mod tests {
     #[test]
     fn metric_list_matches_recovery_row() {
         let history = firedrill_core::history::synthetic::Script::default();
-        let analysis = firedrill_analysis::verdict::analyze_events(history.header(), history.events(), None);
+        let analysis = crate::verdict::analyze_events(history.header(), history.events(), None);
         let document = serde_json::to_value(&analysis.result).unwrap();
         let row = document["recovery"][0].as_object().unwrap();
         let read: RunResult = serde_json::from_value(document.clone()).unwrap();

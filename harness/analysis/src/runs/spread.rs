@@ -1,16 +1,14 @@
-//! Summary statistics of each metric over several runs.
+//! Summary statistics of each metric over several runs. For example: the median downtime of 8 runs is 450 ms.
 
-use std::fmt::Write as _;
-
-use firedrill_analysis::metrics::Measurement;
 use firedrill_core::base::stats::{median, median_interval, quantile};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::readings::{Key, Readings, Unit, rounded};
+use super::readings::{Key, Readings, Unit, rounded};
+use crate::metrics::Measurement;
 
 /// Confidence level of the median's interval.
-pub(crate) const CONFIDENCE: f64 = 0.95;
+const CONFIDENCE: f64 = 0.95;
 
 /// Statistics of one metric over all runs of a scenario.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -94,104 +92,10 @@ fn spread(readings: &Readings, key: &Key) -> Spread {
     }
 }
 
-/// Formats the statistics of the headline metrics as a table, followed by caveats.
-#[must_use]
-pub fn spread_table(readings: &Readings) -> String {
-    let mut out = String::new();
-    for (scenario, runs) in &readings.runs {
-        let shown: Vec<Spread> = spreads(readings)
-            .into_iter()
-            .filter(|spread| spread.key.scenario == *scenario && spread.key.is_headline())
-            .collect();
-        if shown.is_empty() {
-            continue;
-        }
-        let head = [
-            "",
-            "runs",
-            "min",
-            "median",
-            "95 % interval",
-            "p95",
-            "max",
-            "never",
-            "unresolved",
-        ];
-        let mut lines = vec![head.map(str::to_owned).to_vec()];
-        let several = shown.iter().any(|spread| spread.key.system != shown[0].key.system);
-        lines.extend(shown.iter().map(|spread| {
-            let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| spread.unit.human(value));
-            let count = |count: usize| {
-                if count == 0 {
-                    "–".to_owned()
-                } else {
-                    count.to_string()
-                }
-            };
-            let name = match several {
-                true => format!("{}.{}", spread.key.system, spread.key.label()),
-                false => spread.key.label(),
-            };
-            let interval = spread.median_interval.map_or_else(
-                || "–".to_owned(),
-                |(low, high)| format!("{} to {}", spread.unit.human(low), spread.unit.human(high)),
-            );
-            vec![
-                name,
-                (spread.values + spread.never).to_string(),
-                cell(spread.min),
-                cell(spread.median),
-                interval,
-                cell(spread.p95),
-                cell(spread.max),
-                count(spread.never),
-                count(spread.unresolved),
-            ]
-        }));
-        // Writing to a String never fails.
-        let _ = writeln!(out, "\n{scenario}, {runs} runs\n{}", aligned(&lines));
-    }
-    if readings.runs.values().any(|runs| *runs < 6) {
-        out.push_str("  a 95 % interval for the median needs at least six runs; use --repeat 6 or more\n");
-    }
-    if readings.excluded > 0 {
-        let _ = writeln!(out, "  {} did not complete: excluded", crate::runs(readings.excluded));
-    }
-    if readings.inconclusive > 0 {
-        let _ = writeln!(out, "  {} ended inconclusive", crate::runs(readings.inconclusive));
-    }
-    out
-}
-
-/// Formats aligned columns: the first left-aligned, the others right-aligned.
-pub(crate) fn aligned(lines: &[Vec<String>]) -> String {
-    let width = |column: usize| {
-        lines
-            .iter()
-            .filter_map(|line| line.get(column))
-            .map(|cell| cell.chars().count())
-            .max()
-    };
-    let mut out = String::new();
-    for line in lines {
-        let mut text = String::from("  ");
-        for (column, cell) in line.iter().enumerate() {
-            let padding = " ".repeat(width(column).unwrap_or(0).saturating_sub(cell.chars().count()));
-            match column {
-                0 => text.extend([cell.as_str(), &padding]),
-                _ => text.extend(["  ", &padding, cell.as_str()]),
-            }
-        }
-        out.push_str(text.trim_end());
-        out.push('\n');
-    }
-    out
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::readings::tests::{downtime, readings, run};
+    use crate::runs::testing::{downtime, readings};
 
     fn of(downtimes: &[Value]) -> Spread {
         let all = spreads(&readings(downtimes));
@@ -233,28 +137,5 @@ mod tests {
         );
         let spread = of(&[json!("unresolved")]);
         assert_eq!((spread.unresolved, spread.median), (1, None));
-    }
-
-    #[test]
-    fn table_mentions_excluded_runs() {
-        let mut few = readings(&[json!(300.0), json!("never"), json!("unresolved")]);
-        few.add_run(Some(&run(&json!(1.0), 130)));
-        few.add_run(Some(&run(&json!(700.0), 5)));
-        let table = spread_table(&few);
-        let line = table
-            .lines()
-            .find(|line| line.contains("send downtime"))
-            .expect("a line");
-        for expected in ["  3  ", "300 ms", "700 ms", "never"] {
-            assert!(line.contains(expected), "{line}");
-        }
-        assert!(table.contains("drill, 4 runs"), "{table}");
-        assert!(table.contains("1 run did not complete") && table.contains("1 run ended inconclusive"));
-        assert!(table.contains("--repeat 6"), "{table}");
-        let many = spread_table(&readings(&[1, 2, 3, 4, 5, 6].map(|n| json!(f64::from(n) * 1000.0))));
-        assert!(
-            many.contains("1.00 s to 6.00 s") && !many.contains("--repeat"),
-            "{many}"
-        );
     }
 }

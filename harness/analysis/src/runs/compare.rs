@@ -1,11 +1,10 @@
 //! Statistical comparison of two sets of runs.
 //!
-//! Each metric is compared by rank ([`firedrill_core::base::order::shift`]), which also works for skewed and censored
+//! Each metric is compared by rank ([`firedrill_core::base::stats::shift`]), which also works for skewed and censored
 //! times. Since many metrics are tested at once, each interval is widened so that all of them hold together with 95 %
 //! confidence (Bonferroni correction). A difference within the measurement error counts as noise regardless of the
 //! ranks. An interval that leaves room for a difference that matters is undecided.
 
-use firedrill_analysis::metrics::{Measurement, recovery::BLIP_MAX};
 use firedrill_core::base::{
     millis,
     stats::{median, runs_needed, shift},
@@ -13,14 +12,15 @@ use firedrill_core::base::{
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::{
+use super::{
     readings::{Key, Readings, TIME_TO_IMPACT, Unit, WRITES_LOST},
     scorecard::LOSS_FACTOR,
-    spread::{aligned, json_number},
+    spread::json_number,
 };
+use crate::metrics::{Measurement, recovery::BLIP_MAX};
 
 /// Joint confidence level of all intervals.
-pub(crate) const CONFIDENCE_ALL: f64 = 0.95;
+pub const CONFIDENCE_ALL: f64 = 0.95;
 /// A difference below this share of A's median does not matter.
 const NEGLIGIBLE_SHARE: f64 = 0.1;
 /// A time is too imprecise for a comparison if its error bound is this many times the difference that does not matter.
@@ -195,7 +195,7 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         _ if unresolved_in_b > 0 => format!(
             "`{}` is unresolved in {} of B; see the reports of those runs",
             key.label(),
-            runs(unresolved_in_b)
+            describe_runs(unresolved_in_b)
         ),
         Some(needed) => format!("too few runs: {needed} readings on each side are needed"),
         None => "too few runs".to_owned(),
@@ -217,7 +217,7 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
 
 /// Returns `1 run` or `2 runs`.
 #[must_use]
-pub fn runs(count: usize) -> String {
+pub fn describe_runs(count: usize) -> String {
     format!("{count} run{}", if count == 1 { "" } else { "s" })
 }
 
@@ -228,17 +228,23 @@ fn notes(a: &Readings, b: &Readings) -> Vec<String> {
             notes.push(format!("only {name} has runs of {scenario}: not compared"));
         }
         if here.excluded > 0 {
-            notes.push(format!("{} of {name} did not complete: excluded", runs(here.excluded)));
+            notes.push(format!(
+                "{} of {name} did not complete: excluded",
+                describe_runs(here.excluded)
+            ));
         }
         if here.failed > 0 {
             notes.push(format!(
                 "{} of {name} failed, {} by violating a check",
-                runs(here.failed),
+                describe_runs(here.failed),
                 here.violated
             ));
         }
         if here.inconclusive > 0 {
-            notes.push(format!("{} of {name} ended inconclusive", runs(here.inconclusive)));
+            notes.push(format!(
+                "{} of {name} ended inconclusive",
+                describe_runs(here.inconclusive)
+            ));
         }
     }
     let names = a.versions.keys().chain(b.versions.keys());
@@ -278,72 +284,6 @@ impl Comparison {
                 let worst = if it.key.metric() == TIME_TO_IMPACT { -low } else { high };
                 it.has_outlier || worst.max(it.bound) > it.tolerance
             })
-    }
-
-    /// Formats the comparison as a table, followed by totals and caveats.
-    #[must_use]
-    pub fn table(&self) -> String {
-        let head = ["", "A", "B", "B - A", "interval", "A runs", "B runs", "verdict"];
-        let mut lines = vec![head.map(str::to_owned).to_vec()];
-        let first = self.metrics.first();
-        let same =
-            |get: fn(&Key) -> &String| first.is_some_and(|x| self.metrics.iter().all(|y| get(&x.key) == get(&y.key)));
-        let (one_scenario, one_system) = (same(|key| &key.scenario), same(|key| &key.system));
-        for metric in &self.metrics {
-            let unit = metric.key.unit();
-            let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| unit.human(value));
-            let signed = |value: f64| format!("{}{}", if value > 0.0 { "+" } else { "" }, unit.human(value));
-            let mut name = metric.key.label();
-            if !one_system {
-                name = format!("{}.{name}", metric.key.system);
-            }
-            if !one_scenario {
-                name = format!("{} {name}", metric.key.scenario);
-            }
-            let runs = |(count, _): (usize, Option<f64>), unresolved: usize| match unresolved {
-                0 => count.to_string(),
-                some => format!("{count} (+{some} unresolved)"),
-            };
-            lines.push(vec![
-                name,
-                cell(metric.a.1),
-                cell(metric.b.1),
-                metric.difference.map_or_else(|| "–".to_owned(), signed),
-                metric.interval.map_or_else(
-                    || "–".to_owned(),
-                    |(low, high)| format!("{} to {}", signed(low), signed(high)),
-                ),
-                runs(metric.a, metric.unresolved.0),
-                runs(metric.b, metric.unresolved.1),
-                metric.change.as_str().to_owned(),
-            ]);
-        }
-        let mut out = aligned(&lines);
-        let count = |change| self.metrics.iter().filter(|metric| metric.change == change).count();
-        out.push_str(&format!(
-            "\n  {} worse, {} better, {} noise, {} undecided, {} inconclusive\n",
-            count(Change::Worse),
-            count(Change::Better),
-            count(Change::Noise),
-            count(Change::Undecided),
-            count(Change::Inconclusive)
-        ));
-        out.push_str(&format!(
-            "  values are medians; each interval has {:.2} % confidence, for a joint confidence of {:.0} %\n",
-            self.confidence_each * 100.0,
-            CONFIDENCE_ALL * 100.0
-        ));
-        let reasons = self
-            .metrics
-            .iter()
-            .map(|metric| (metric.change.as_str(), metric.why.as_str()));
-        for (change, why) in std::collections::BTreeSet::from_iter(reasons.filter(|(_, why)| !why.is_empty())) {
-            out.push_str(&format!("  {change}: {why}\n"));
-        }
-        for note in &self.notes {
-            out.push_str(&format!("  {note}\n"));
-        }
-        out
     }
 
     /// Returns the comparison as JSON.
@@ -390,7 +330,7 @@ impl Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::readings::tests::{downtime, readings, run};
+    use crate::runs::testing::{downtime, readings, run};
 
     fn around(middle: f64, count: u32) -> Readings {
         let values: Vec<Value> = (0..count).map(|n| json!(middle + f64::from(n % 7) * 10.0)).collect();
@@ -466,7 +406,7 @@ mod tests {
     }
 
     /// Returns eight runs, each changed by `change`.
-    fn runs(change: impl Fn(usize, &mut firedrill_analysis::verdict::RunResult)) -> Readings {
+    fn runs(change: impl Fn(usize, &mut crate::verdict::RunResult)) -> Readings {
         let mut readings = Readings::default();
         for index in 0..8 {
             let mut run = run(&json!(1000.0), 0);
@@ -490,7 +430,7 @@ mod tests {
         let losing = |first: u64, others: u64| {
             runs(|index, run| {
                 let lost = if index == 0 { first } else { others };
-                run.data_loss = Some(firedrill_analysis::checks::DataLoss {
+                run.data_loss = Some(crate::checks::DataLoss {
                     acknowledged: 500,
                     lost,
                     ..Default::default()
@@ -498,11 +438,9 @@ mod tests {
             })
         };
         assert!(compare(&losing(0, 0), &losing(1, 0), &[]).is_worse());
-        let table = compare(&losing(1, 0), &losing(60, 0), &[]).table();
-        assert!(
-            table.contains("worse: the highest `writes lost` of one run is 1 in A, and 60 in B"),
-            "{table}"
-        );
+        let loss = compare(&losing(1, 0), &losing(60, 0), &[]).metrics.remove(0);
+        let why = "the highest `writes lost` of one run is 1 in A, and 60 in B";
+        assert_eq!((loss.change, loss.why.as_str()), (Change::Worse, why));
         assert!(compare(&losing(5, 5), &losing(50, 50), &[]).is_worse());
         let wanted = ["downtime".to_owned()];
         assert!(compare(&losing(0, 0), &losing(1, 0), &wanted).is_worse());
@@ -516,7 +454,7 @@ mod tests {
     #[test]
     fn smaller_loss_in_one_system_hides_no_loss_in_another() {
         let losing = |cache: u64, db: u64| {
-            let loss = |lost| firedrill_analysis::checks::DataLoss {
+            let loss = |lost| crate::checks::DataLoss {
                 acknowledged: 500,
                 lost,
                 ..Default::default()
@@ -535,8 +473,6 @@ mod tests {
         let found = change(&around(1000.0, 3), &around(9000.0, 3));
         assert_eq!(found.change, Change::Inconclusive);
         assert!(found.why.contains("5 readings on each side"), "{}", found.why);
-        let table = compare(&around(1000.0, 3), &around(9000.0, 3), &[]).table();
-        assert!(table.contains("inconclusive: too few runs"), "{table}");
         assert!(!compare(&around(1.0, 1), &around(9.0, 1), &[]).is_worse());
     }
 

@@ -1,0 +1,92 @@
+//! The table that compares the metrics of two sets of runs.
+
+use firedrill_analysis::runs::{CONFIDENCE_ALL, Change, Comparison, Key};
+
+use crate::columns::aligned;
+
+/// Formats the comparison as a table, followed by totals and caveats.
+#[must_use]
+pub fn comparison_table(comparison: &Comparison) -> String {
+    let head = ["", "A", "B", "B - A", "interval", "A runs", "B runs", "verdict"];
+    let mut lines = vec![head.map(str::to_owned).to_vec()];
+    let first = comparison.metrics.first();
+    let same =
+        |get: fn(&Key) -> &String| first.is_some_and(|x| comparison.metrics.iter().all(|y| get(&x.key) == get(&y.key)));
+    let (one_scenario, one_system) = (same(|key| &key.scenario), same(|key| &key.system));
+    for metric in &comparison.metrics {
+        let unit = metric.key.unit();
+        let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| unit.human(value));
+        let signed = |value: f64| format!("{}{}", if value > 0.0 { "+" } else { "" }, unit.human(value));
+        let mut name = metric.key.label();
+        if !one_system {
+            name = format!("{}.{name}", metric.key.system);
+        }
+        if !one_scenario {
+            name = format!("{} {name}", metric.key.scenario);
+        }
+        let runs = |(count, _): (usize, Option<f64>), unresolved: usize| match unresolved {
+            0 => count.to_string(),
+            some => format!("{count} (+{some} unresolved)"),
+        };
+        lines.push(vec![
+            name,
+            cell(metric.a.1),
+            cell(metric.b.1),
+            metric.difference.map_or_else(|| "–".to_owned(), signed),
+            metric.interval.map_or_else(
+                || "–".to_owned(),
+                |(low, high)| format!("{} to {}", signed(low), signed(high)),
+            ),
+            runs(metric.a, metric.unresolved.0),
+            runs(metric.b, metric.unresolved.1),
+            metric.change.as_str().to_owned(),
+        ]);
+    }
+    let mut out = aligned(&lines);
+    let count = |change| {
+        comparison
+            .metrics
+            .iter()
+            .filter(|metric| metric.change == change)
+            .count()
+    };
+    out.push_str(&format!(
+        "\n  {} worse, {} better, {} noise, {} undecided, {} inconclusive\n",
+        count(Change::Worse),
+        count(Change::Better),
+        count(Change::Noise),
+        count(Change::Undecided),
+        count(Change::Inconclusive)
+    ));
+    out.push_str(&format!(
+        "  values are medians; each interval has {:.2} % confidence, for a joint confidence of {:.0} %\n",
+        comparison.confidence_each * 100.0,
+        CONFIDENCE_ALL * 100.0
+    ));
+    let reasons = comparison
+        .metrics
+        .iter()
+        .map(|metric| (metric.change.as_str(), metric.why.as_str()));
+    for (change, why) in std::collections::BTreeSet::from_iter(reasons.filter(|(_, why)| !why.is_empty())) {
+        out.push_str(&format!("  {change}: {why}\n"));
+    }
+    for note in &comparison.notes {
+        out.push_str(&format!("  {note}\n"));
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_analysis::runs::{compare, testing::readings};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn table_gives_the_reason_for_a_verdict() {
+        let three_runs = |downtime: f64| readings(&vec![json!(downtime); 3]);
+        let table = comparison_table(&compare(&three_runs(1000.0), &three_runs(9000.0), &[]));
+        assert!(table.contains("inconclusive: too few runs"), "{table}");
+    }
+}
