@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
 use firedrill_analysis::{
-    runs::{Comparison, METRICS, OutageChange, OutageVerdict, Readings, Scorecard, compare, describe_runs},
+    runs::{Column, Comparison, OutageChange, OutageVerdict, Readings, Scorecard, compare, describe_runs},
     verdict::analyze,
 };
-use firedrill_core::base::{Exit, did_you_mean};
+use firedrill_core::base::{Exit, did_you_mean, expr::Metric};
 use firedrill_report::{comparison_table, outage_comparison_table};
 
 use crate::{
@@ -64,6 +64,16 @@ pub(crate) struct Args {
     format: Format,
 }
 
+impl Args {
+    /// Returns the metrics that `--metric` names.
+    fn wanted(&self) -> Vec<Metric> {
+        let columns = Column::ALL
+            .iter()
+            .filter(|column| self.metrics.iter().any(|name| name == column.short_name()));
+        columns.map(|column| column.metric).collect()
+    }
+}
+
 /// Output format of the comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 enum Format {
@@ -75,7 +85,7 @@ enum Format {
 }
 
 pub(crate) fn main(args: &Args) -> Ended {
-    let known = || METRICS.iter().map(|(name, _)| name.trim_end_matches("_ms"));
+    let known = || Column::ALL.iter().map(|it| it.short_name());
     if let Some(unknown) = args
         .metrics
         .iter()
@@ -110,7 +120,7 @@ pub(crate) fn main(args: &Args) -> Ended {
     if args.mitigation {
         b = b.relabel_as(&a).or_exit(Exit::Usage)?;
     }
-    let comparison = compare(&a, &b, &args.metrics);
+    let comparison = compare(&a, &b, &args.wanted());
     if comparison.metrics.is_empty() {
         note(&format!(
             "{} and {} have no metric in common; they must contain runs of the same scenario, or use \
@@ -167,8 +177,8 @@ fn verdict(args: &Args, a: &Readings, b: &Readings, comparison: &Comparison) -> 
 fn why_undecided(args: &Args, a: &Readings, b: &Readings, comparison: &Comparison) -> Option<String> {
     let is_uncovered = |scenario: &&String| {
         let own = comparison.metrics.iter().filter(|it| it.key.scenario == **scenario);
-        let names = Vec::from_iter(own.map(|it| it.key.metric().trim_end_matches("_ms")));
-        names.is_empty() || args.metrics.iter().any(|it| !names.contains(&it.as_str()))
+        let compared = Vec::from_iter(own.map(|it| it.key.column.metric));
+        compared.is_empty() || args.wanted().iter().any(|it| !compared.contains(it))
     };
     let why = match a.runs.keys().chain(b.runs.keys()).find(is_uncovered) {
         _ if b.excluded + b.inconclusive > 0 => "not every run of B has a verdict",
@@ -206,7 +216,7 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
     let times = match args.strict || !args.metrics.is_empty() || (is_repeated(a) && is_repeated(b)) {
         true => {
             let (a, b) = (read(&dirs[0], a)?, read(&dirs[1], b)?);
-            let times = compare(&a, &b, &args.metrics);
+            let times = compare(&a, &b, &args.wanted());
             // An outage that fails on both sides is no regression, unless every run must pass.
             let undecided = why_undecided(args, &a, &b, &times).map(|why| (Exit::Inconclusive, why));
             let (exit, why) = if args.strict {
@@ -337,7 +347,7 @@ mod tests {
             "one run is too few"
         );
         let (before, slow) = (readings(&at("before")).unwrap().0, readings(&at("slow")).unwrap().0);
-        let table = comparison_table(&compare(&before, &slow, &["downtime".to_owned()]));
+        let table = comparison_table(&compare(&before, &slow, &[Metric::Downtime]));
         let line = table
             .lines()
             .find(|line| line.contains("send downtime"))
@@ -374,7 +384,6 @@ mod tests {
             ("all_clear_after_heal", none, none, false, Some(Exit::Inconclusive)),
         ] {
             let metrics = vec!["downtime".to_owned(), metric.to_owned()];
-            let comparison = compare(&with(a), &with(b), &metrics);
             let args = Args {
                 a: PathBuf::new(),
                 b: PathBuf::new(),
@@ -383,6 +392,7 @@ mod tests {
                 metrics,
                 format: Format::Json,
             };
+            let comparison = compare(&with(a), &with(b), &args.wanted());
             let exit = verdict(&args, &with(a), &with(b), &comparison).map(|it| it.0);
             assert_eq!(exit, expected, "{metric} {a:?} {b:?}");
         }

@@ -6,6 +6,7 @@
 //! ranks. An interval that leaves room for a difference that matters is undecided.
 
 use firedrill_core::base::{
+    expr::Metric,
     millis,
     stats::{median, runs_needed, shift},
 };
@@ -13,9 +14,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{
-    readings::{Key, Readings, TIME_TO_IMPACT, Unit, WRITES_LOST},
+    column::Unit,
+    readings::{Key, Readings},
     scorecard::LOSS_FACTOR,
-    spread::json_number,
+    spread,
 };
 use crate::metrics::{Measurement, recovery::BLIP_MAX};
 
@@ -58,18 +60,33 @@ impl Change {
     }
 }
 
+/// The readings of one metric in one set of runs.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub struct Side {
+    /// Number of readings.
+    pub runs: usize,
+    /// Number of readings that were excluded because they had too few operations.
+    pub unresolved: usize,
+    /// The median. `never` counts as larger than any value.
+    #[serde(serialize_with = "spread::number")]
+    pub median: Option<f64>,
+}
+
 /// The comparison of one metric.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct MetricComparison {
     /// Identifies the metric.
+    #[serde(flatten)]
     pub key: Key,
-    /// Number of readings in A, and their median. `never` counts as larger than any value.
-    pub a: (usize, Option<f64>),
-    /// The same for B.
-    pub b: (usize, Option<f64>),
+    /// The readings of A.
+    pub a: Side,
+    /// The readings of B.
+    pub b: Side,
     /// Estimated difference, B minus A.
+    #[serde(serialize_with = "spread::number")]
     pub difference: Option<f64>,
     /// Confidence interval of the difference.
+    #[serde(serialize_with = "spread::interval")]
     pub interval: Option<(f64, f64)>,
     /// Measurement error. Differences up to this size are noise.
     pub bound: f64,
@@ -77,13 +94,12 @@ pub struct MetricComparison {
     /// larger, and for a time at least 250 ms.
     pub tolerance: f64,
     /// Whether a run of B took far longer than every run of A. The medians do not show a slow minority.
+    #[serde(skip)]
     pub has_outlier: bool,
     /// The verdict.
     pub change: Change,
     /// Reason for a verdict that does not follow from the interval; otherwise empty.
     pub why: String,
-    /// Number of readings in A and in B that were excluded because they had too few operations.
-    pub unresolved: (usize, usize),
 }
 
 /// The comparison of two sets of runs.
@@ -97,14 +113,14 @@ pub struct Comparison {
     pub notes: Vec<String>,
 }
 
-/// Compares the headline metrics of two sets of runs. If `wanted` is not empty, compares only the metrics it names
-/// (without the unit suffix), and the lost writes if B loses more. The time to impact is compared only if it is wanted,
+/// Compares the headline metrics of two sets of runs. If `wanted` is not empty, compares only those metrics,
+/// and the lost writes if B loses more. The time to impact is compared only if it is wanted,
 /// because an earlier impact harms no client unless another metric is worse too.
 #[must_use]
-pub fn compare(a: &Readings, b: &Readings, wanted: &[String]) -> Comparison {
+pub fn compare(a: &Readings, b: &Readings, wanted: &[Metric]) -> Comparison {
     let is_wanted = |key: &Key| match wanted {
-        [] => key.metric() != TIME_TO_IMPACT,
-        names => names.iter().any(|name| key.metric().trim_end_matches("_ms") == name),
+        [] => key.column.metric != Metric::TimeToImpact,
+        metrics => metrics.contains(&key.column.metric),
     };
     let keys: Vec<&Key> = a
         .metrics
@@ -120,13 +136,16 @@ pub fn compare(a: &Readings, b: &Readings, wanted: &[String]) -> Comparison {
         .count();
     #[expect(clippy::cast_precision_loss, reason = "the number of metrics is small")]
     let confidence_each = 1.0 - (1.0 - CONFIDENCE_ALL) / compared.max(1) as f64;
-    let mut metrics: Vec<MetricComparison> = keys.into_iter().map(|key| one(a, b, key, confidence_each)).collect();
+    let mut metrics: Vec<MetricComparison> = keys
+        .into_iter()
+        .map(|key| compare_metric(a, b, key, confidence_each))
+        .collect();
     // A loss in B alone needs no statistics, so no choice of metrics may hide it.
     let losses = b
         .metrics
         .keys()
-        .filter(|key| key.metric() == WRITES_LOST && !is_wanted(key));
-    let losses = losses.map(|key| one(a, b, key, confidence_each));
+        .filter(|key| key.column.metric == Metric::Lost && !is_wanted(key));
+    let losses = losses.map(|key| compare_metric(a, b, key, confidence_each));
     metrics.extend(losses.filter(|it| it.change == Change::Worse));
     metrics.sort_by(|x, y| x.key.cmp(&y.key));
     Comparison {
@@ -141,30 +160,30 @@ fn reading_count(readings: &Readings, key: &Key) -> usize {
     readings.numbers(key).len() + readings.count(key, Measurement::Unresolved)
 }
 
-fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparison {
+fn compare_metric(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparison {
     let (in_a, in_b) = (a.numbers(key), b.numbers(key));
     let bound = a.bound(key).max(b.bound(key));
     let found = shift(&in_a, &in_b, confidence);
     let interval = found.and_then(|shift| shift.interval);
-    let least = if key.unit() == Unit::Millis {
+    let least = if key.column.unit == Unit::Millis {
         millis(BLIP_MAX)
     } else {
         0.0
     };
     let share = median(&in_a).filter(|it| it.is_finite()).unwrap_or(0.0) * NEGLIGIBLE_SHARE;
     // Runs with wide error bounds, as on an overloaded host, must not make every difference look like noise.
-    let is_imprecise = key.unit() == Unit::Millis && bound > IMPRECISE_FACTOR * share.max(least);
+    let is_imprecise = key.column.unit == Unit::Millis && bound > IMPRECISE_FACTOR * share.max(least);
     let errors = if is_imprecise { 0.0 } else { a.bound(key) + b.bound(key) };
     let tolerance = errors.max(share).max(least);
-    let (larger, smaller) = match key.metric() {
-        TIME_TO_IMPACT => (Change::Better, Change::Worse),
+    let (larger, smaller) = match key.column.metric {
+        Metric::TimeToImpact => (Change::Better, Change::Worse),
         _ => (Change::Worse, Change::Better),
     };
     // The ranks would overlook one such run among many.
     let worst_runs = in_a.last().zip(in_b.last()).filter(|(a, b)| {
-        (a.is_finite() && b.is_infinite()) || (key.metric() == WRITES_LOST && **b > **a * f64::from(LOSS_FACTOR))
+        (a.is_finite() && b.is_infinite()) || (key.column.metric == Metric::Lost && **b > **a * f64::from(LOSS_FACTOR))
     });
-    let is_duration = key.unit() == Unit::Millis && key.metric() != TIME_TO_IMPACT;
+    let is_duration = key.column.unit == Unit::Millis && key.column.metric != Metric::TimeToImpact;
     let slowest_runs = in_a.last().zip(in_b.last());
     let outlier = slowest_runs.filter(|(a, b)| is_duration && **b > **a * OUTLIER_FACTOR + tolerance);
     // The run without a reading may have been the worst.
@@ -180,7 +199,7 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         None => Change::Inconclusive,
     };
     let describe = |(a, b): (&f64, &f64)| {
-        let [a, b] = [a, b].map(|it| key.unit().human(*it));
+        let [a, b] = [a, b].map(|it| key.column.unit.human(*it));
         format!("the highest `{}` of one run is {a} in A, and {b} in B", key.label())
     };
     let why = match runs_needed(confidence) {
@@ -200,10 +219,15 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         Some(needed) => format!("too few runs: {needed} readings on each side are needed"),
         None => "too few runs".to_owned(),
     };
+    let side = |readings: &Readings, numbers: &[f64]| Side {
+        runs: numbers.len(),
+        unresolved: readings.count(key, Measurement::Unresolved),
+        median: median(numbers),
+    };
     MetricComparison {
         key: key.clone(),
-        a: (in_a.len(), median(&in_a)),
-        b: (in_b.len(), median(&in_b)),
+        a: side(a, &in_a),
+        b: side(b, &in_b),
         difference: found.map(|shift| shift.estimate),
         interval: interval.map(|interval| (interval.low, interval.high)),
         bound,
@@ -211,7 +235,6 @@ fn one(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> MetricComparis
         has_outlier: outlier.is_some(),
         change,
         why,
-        unresolved: (a.count(key, Measurement::Unresolved), unresolved_in_b),
     }
 }
 
@@ -281,7 +304,11 @@ impl Comparison {
         undecided
             .filter_map(|it| Some((it, it.interval?)))
             .any(|(it, (low, high))| {
-                let worst = if it.key.metric() == TIME_TO_IMPACT { -low } else { high };
+                let worst = if it.key.column.metric == Metric::TimeToImpact {
+                    -low
+                } else {
+                    high
+                };
                 it.has_outlier || worst.max(it.bound) > it.tolerance
             })
     }
@@ -289,39 +316,12 @@ impl Comparison {
     /// Returns the comparison as JSON.
     #[must_use]
     pub fn document(&self) -> Value {
-        let metrics: Vec<Value> = self
-            .metrics
-            .iter()
-            .map(|metric| {
-                let number = |value: Option<f64>| value.map_or(Value::Null, json_number);
-                let side = |(runs, median): (usize, Option<f64>), unresolved| {
-                    json!({ "runs": runs, "unresolved": unresolved, "median": number(median) })
-                };
-                json!({
-                    "scenario": metric.key.scenario,
-                    "system": metric.key.system,
-                    "fault": metric.key.fault,
-                    "class": metric.key.class,
-                    "group": metric.key.group,
-                    "metric": metric.key.metric(),
-                    "unit": metric.key.unit(),
-                    "a": side(metric.a, metric.unresolved.0),
-                    "b": side(metric.b, metric.unresolved.1),
-                    "difference": number(metric.difference),
-                    "interval": metric.interval.map(|(low, high)| [json_number(low), json_number(high)]),
-                    "bound": metric.bound,
-                    "tolerance": metric.tolerance,
-                    "change": metric.change,
-                    "why": metric.why,
-                })
-            })
-            .collect();
         json!({
             "schema": "firedrill.comparison/v1",
             "worse": self.is_worse(),
             "confidence_each": self.confidence_each,
             "confidence_all": CONFIDENCE_ALL,
-            "metrics": metrics,
+            "metrics": self.metrics,
             "notes": self.notes,
         })
     }
@@ -419,7 +419,7 @@ mod tests {
     #[test]
     fn later_impact_is_no_regression() {
         let impact_after = |ms| runs(|_, run| run.rows[0].time_to_impact_ms = Measurement::count(ms));
-        let (early, late, wanted) = (impact_after(10.0), impact_after(1000.0), ["time_to_impact".to_owned()]);
+        let (early, late, wanted) = (impact_after(10.0), impact_after(1000.0), [Metric::TimeToImpact]);
         assert!(!compare(&early, &late, &[]).is_worse() && !compare(&late, &early, &[]).is_worse());
         assert_eq!(compare(&early, &late, &wanted).metrics[0].change, Change::Better);
         assert_eq!(compare(&late, &early, &wanted).metrics[0].change, Change::Worse);
@@ -442,7 +442,7 @@ mod tests {
         let why = "the highest `writes lost` of one run is 1 in A, and 60 in B";
         assert_eq!((loss.change, loss.why.as_str()), (Change::Worse, why));
         assert!(compare(&losing(5, 5), &losing(50, 50), &[]).is_worse());
-        let wanted = ["downtime".to_owned()];
+        let wanted = [Metric::Downtime];
         assert!(compare(&losing(0, 0), &losing(1, 0), &wanted).is_worse());
         assert_eq!(compare(&losing(1, 0), &losing(1, 0), &wanted).metrics.len(), 1);
         assert!(!compare(&losing(5, 5), &losing(5, 5), &[]).is_worse());
@@ -479,7 +479,10 @@ mod tests {
     #[test]
     fn never_recovering_is_worse() {
         let found = change(&around(1000.0, 8), &readings(&vec![json!("never"); 8]));
-        assert_eq!((found.change, found.b), (Change::Worse, (8, Some(f64::INFINITY))));
+        assert_eq!(
+            (found.change, found.b.runs, found.b.median),
+            (Change::Worse, 8, Some(f64::INFINITY))
+        );
         let document = compare(&around(1000.0, 8), &readings(&vec![json!("never"); 8]), &[]).document();
         let metric = document["metrics"]
             .as_array()
@@ -513,7 +516,7 @@ mod tests {
         }
         let unresolved = change(&a, &readings(&vec![json!("unresolved"); 8]));
         assert_eq!(
-            (unresolved.change, unresolved.unresolved),
+            (unresolved.change, (unresolved.a.unresolved, unresolved.b.unresolved)),
             (Change::Inconclusive, (0, 8))
         );
     }
@@ -535,7 +538,7 @@ mod tests {
     fn fewer_metrics_need_fewer_runs() {
         let (a, b) = (around(1000.0, 4), around(9000.0, 4));
         assert_eq!(change(&a, &b).change, Change::Inconclusive, "two metrics at once");
-        let one = compare(&a, &b, &["downtime".to_owned()]);
+        let one = compare(&a, &b, &[Metric::Downtime]);
         assert_eq!((one.metrics.len(), one.metrics[0].change), (1, Change::Worse));
         assert!((one.confidence_each - 0.95).abs() < 1e-9);
     }

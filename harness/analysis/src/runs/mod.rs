@@ -5,6 +5,7 @@
 //! results of B -> Readings -+-> compare: B's downtime is worse by 2.0 s
 //! ```
 
+mod column;
 mod compare;
 mod readings;
 mod scorecard;
@@ -13,7 +14,8 @@ mod spread;
 #[doc(hidden)]
 pub mod testing;
 
-pub use compare::{CONFIDENCE_ALL, Change, Comparison, MetricComparison, compare, describe_runs};
-pub use readings::{Key, METRICS, Readings, RelabelError, Unit};
+pub use column::{Column, Unit};
+pub use compare::{CONFIDENCE_ALL, Change, Comparison, MetricComparison, Side, compare, describe_runs};
+pub use readings::{Key, Readings, RelabelError};
 pub use scorecard::{OutageChange, OutageComparison, OutageVerdict, Scorecard, ScorecardRow, ScorecardRun};
 pub use spread::{Spread, spreads};

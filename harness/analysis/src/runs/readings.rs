@@ -1,10 +1,11 @@
-//! Collects recovery metrics from the results of many runs.
+//! Collects recovery metrics from the results of many runs. For example: `send downtime` was 300 ms, 100 ms and `never`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_core::base::Exit;
+use firedrill_core::base::{Class, Exit, stats::median};
 use serde::Serialize;
 
+use super::column::Column;
 use crate::{
     metrics::{
         Measurement,
@@ -12,68 +13,6 @@ use crate::{
     },
     verdict::RunResult,
 };
-
-/// The metric for the time to impact, which is the only one for which higher is better.
-pub(crate) const TIME_TO_IMPACT: &str = "time_to_impact_ms";
-/// The metric for the acknowledged writes that a system lost in a run. It has no class.
-pub(crate) const WRITES_LOST: &str = "writes_lost";
-
-/// The metrics used in statistics, with their units, in the order of the recovery table.
-pub const METRICS: &[(&str, Unit)] = &[
-    (TIME_TO_IMPACT, Unit::Millis),
-    ("detect_ms", Unit::Millis),
-    ("failover_ms", Unit::Millis),
-    ("time_to_first_success_ms", Unit::Millis),
-    ("time_to_recover_ms", Unit::Millis),
-    ("time_to_first_success_after_heal_ms", Unit::Millis),
-    ("time_to_recover_after_heal_ms", Unit::Millis),
-    ("drained_after_heal_ms", Unit::Millis),
-    ("sessions_back_after_heal_ms", Unit::Millis),
-    ("replica_catch_up_ms", Unit::Millis),
-    ("time_to_full_recovery_ms", Unit::Millis),
-    ("all_clear_after_heal_ms", Unit::Millis),
-    ("worst_gap_ms", Unit::Millis),
-    ("downtime_ms", Unit::Millis),
-    ("relapses", Unit::Count),
-    ("lost_user_seconds", Unit::UserSeconds),
-    (WRITES_LOST, Unit::Count),
-];
-
-/// The unit of a metric.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Unit {
-    /// Milliseconds.
-    Millis,
-    /// Number of occurrences.
-    Count,
-    /// Seconds summed over users.
-    UserSeconds,
-}
-
-impl Unit {
-    /// Formats a value in this unit for display. Infinity is shown as `never`.
-    #[must_use]
-    pub fn human(self, value: f64) -> String {
-        if value.is_infinite() {
-            return if value > 0.0 { "never" } else { "-never" }.to_owned();
-        }
-        match self {
-            Self::Millis => {
-                let sign = if value < 0.0 { "-" } else { "" };
-                let value = rounded(value.abs());
-                format!("{sign}{}", Measurement::count(value).human())
-            }
-            Self::Count => rounded(value).to_string(),
-            Self::UserSeconds => format!("{value:.1} user-s"),
-        }
-    }
-}
-
-/// Rounds to three decimals, to hide floating-point and averaging artefacts.
-pub(crate) fn rounded(value: f64) -> f64 {
-    (value * 1000.0).round() / 1000.0
-}
 
 /// Identifies one metric in one row of the recovery table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -88,37 +27,25 @@ pub struct Key {
     pub class: String,
     /// `all`, or a label such as `zone:europe`.
     pub group: String,
-    /// Index of the metric in [`METRICS`].
-    #[serde(skip)]
-    pub place: usize,
+    /// The metric.
+    #[serde(flatten)]
+    pub column: Column,
 }
 
 impl Key {
-    /// Returns the metric's name.
-    #[must_use]
-    pub fn metric(&self) -> &'static str {
-        METRICS[self.place].0
-    }
-
-    /// Returns the metric's unit.
-    #[must_use]
-    pub fn unit(&self) -> Unit {
-        METRICS[self.place].1
-    }
-
     /// Returns whether tables show this metric: it covers the whole run, all clients and a class under load.
     #[must_use]
     pub fn is_headline(&self) -> bool {
         self.fault == RUN
             && self.group == ALL_CLIENTS
-            && (self.metric() == WRITES_LOST
-                || firedrill_core::history::Class::named(&self.class).is_some_and(|class| class.info().headline))
+            && (self.column == Column::WRITES_LOST
+                || Class::named(&self.class).is_some_and(|class| class.info().headline))
     }
 
     /// Returns the label used in tables, without the unit.
     #[must_use]
     pub fn label(&self) -> String {
-        let metric = self.metric().trim_end_matches("_ms").replace('_', " ");
+        let metric = self.column.short_name().replace('_', " ");
         format!("{} {metric}", self.class).trim_start().to_owned()
     }
 }
@@ -172,16 +99,16 @@ impl Readings {
             self.versions.entry(name.to_owned()).or_default().insert(value.clone());
         }
         for row in &run.rows {
-            for (place, (metric, _)) in METRICS.iter().enumerate() {
+            for &column in Column::ALL {
                 let key = Key {
                     scenario: run.scenario.clone(),
                     system: row.system.clone(),
                     fault: row.fault.clone(),
                     class: row.class.to_owned(),
                     group: row.group.clone(),
-                    place,
+                    column,
                 };
-                self.metrics.entry(key).or_default().extend(row.column(metric));
+                self.metrics.entry(key).or_default().extend(row.column(column.name));
             }
         }
         // Each system has its own reading, so that a smaller loss in a cache cannot hide a new loss in the database.
@@ -194,7 +121,7 @@ impl Readings {
                 fault: RUN.to_owned(),
                 class: String::new(),
                 group: ALL_CLIENTS.to_owned(),
-                place: METRICS.len() - 1,
+                column: Column::WRITES_LOST,
             };
             #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
             let reading = match (loss.lost, loss.unverified) {
@@ -258,7 +185,7 @@ impl Readings {
         let readings = self.metrics.get(key).into_iter().flatten();
         let mut bounds: Vec<f64> = readings.filter_map(Measurement::bound).collect();
         bounds.sort_by(f64::total_cmp);
-        firedrill_core::base::stats::median(&bounds).unwrap_or(0.0)
+        median(&bounds).unwrap_or(0.0)
     }
 
     /// Returns the number of readings of `key` that equal `expected`.
@@ -336,40 +263,5 @@ mod tests {
         mitigation.add_run(Some(&of("other")));
         let why = mitigation.relabel_as(&outage).expect_err("two scenarios").to_string();
         assert!(why.contains("gate and other"), "{why}");
-    }
-
-    #[test]
-    fn metric_list_matches_recovery_row() {
-        let history = firedrill_core::history::synthetic::Script::default();
-        let analysis = crate::verdict::analyze_events(history.header(), history.events(), None);
-        let document = serde_json::to_value(&analysis.result).unwrap();
-        let row = document["recovery"][0].as_object().unwrap();
-        let read: RunResult = serde_json::from_value(document.clone()).unwrap();
-        assert_eq!(json!(read.rows), document["recovery"]);
-        let mut incomplete = document.clone();
-        incomplete["recovery"][0].as_object_mut().unwrap().remove("downtime_ms");
-        assert!(serde_json::from_value::<RunResult>(incomplete).is_err());
-        for (metric, unit) in METRICS.iter().filter(|(name, _)| *name != WRITES_LOST) {
-            assert!(row.contains_key(*metric), "{metric}");
-            assert!(read.rows[0].column(metric).is_some(), "{metric}");
-            assert_eq!(metric.ends_with("_ms"), *unit == Unit::Millis, "{metric}");
-        }
-        let missing = row.keys().filter(|key| key.ends_with("_ms") && row[*key].is_number());
-        let known: Vec<&str> = METRICS.iter().map(|(name, _)| *name).chain(["bound_ms"]).collect();
-        for key in missing {
-            assert!(
-                known.contains(&key.as_str()),
-                "{key} is missing from the metrics used in statistics"
-            );
-        }
-    }
-
-    #[test]
-    fn formats_values_with_units() {
-        assert_eq!(Unit::Millis.human(812.0), "812 ms");
-        assert_eq!(Unit::Millis.human(-1500.0), "-1.50 s");
-        assert_eq!(Unit::Millis.human(f64::INFINITY), "never");
-        assert_eq!(Unit::Count.human(2.5), "2.5");
-        assert_eq!(Unit::UserSeconds.human(3.04), "3.0 user-s");
     }
 }

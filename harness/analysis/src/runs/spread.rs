@@ -4,7 +4,10 @@ use firedrill_core::base::stats::{median, median_interval, quantile};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::readings::{Key, Readings, Unit, rounded};
+use super::{
+    column::rounded,
+    readings::{Key, Readings},
+};
 use crate::metrics::Measurement;
 
 /// Confidence level of the median's interval.
@@ -16,10 +19,6 @@ pub struct Spread {
     /// Identifies the metric.
     #[serde(flatten)]
     pub key: Key,
-    /// Its name in run.json.
-    pub metric: &'static str,
-    /// Its unit.
-    pub unit: Unit,
     /// Number of runs with a value.
     pub values: usize,
     /// Number of runs in which the event never happened. They count as larger than any value.
@@ -46,18 +45,20 @@ pub struct Spread {
     pub median_interval: Option<(f64, f64)>,
 }
 
-fn number<S: serde::Serializer>(value: &Option<f64>, serializer: S) -> Result<S::Ok, S::Error> {
+/// Serializes a number that may be infinite.
+pub(super) fn number<S: serde::Serializer>(value: &Option<f64>, serializer: S) -> Result<S::Ok, S::Error> {
     value.map_or(Value::Null, json_number).serialize(serializer)
 }
 
-fn interval<S: serde::Serializer>(value: &Option<(f64, f64)>, serializer: S) -> Result<S::Ok, S::Error> {
+/// Serializes an interval whose limits may be infinite.
+pub(super) fn interval<S: serde::Serializer>(value: &Option<(f64, f64)>, serializer: S) -> Result<S::Ok, S::Error> {
     value
         .map_or(Value::Null, |(low, high)| json!([json_number(low), json_number(high)]))
         .serialize(serializer)
 }
 
 /// Converts a number to JSON. Infinity, which JSON lacks, becomes `"never"`.
-pub(crate) fn json_number(value: f64) -> Value {
+fn json_number(value: f64) -> Value {
     if value.is_finite() {
         json!(rounded(value))
     } else {
@@ -78,8 +79,6 @@ fn spread(readings: &Readings, key: &Key) -> Spread {
     let never = readings.count(key, Measurement::Never);
     Spread {
         key: key.clone(),
-        metric: key.metric(),
-        unit: key.unit(),
         values: numbers.len() - never,
         never,
         unresolved: readings.count(key, Measurement::Unresolved),

@@ -1,8 +1,12 @@
 //! Made-up results of runs, for tests.
 
+use firedrill_core::base::expr::Metric;
 use serde_json::Value;
 
-use super::readings::{Key, METRICS, Readings};
+use super::{
+    column::Column,
+    readings::{Key, Readings},
+};
 use crate::{
     checks::Verdict,
     metrics::{Measurement, recovery::Row},
@@ -53,6 +57,6 @@ pub fn downtime() -> Key {
         fault: "run".to_owned(),
         class: "send".to_owned(),
         group: "all".to_owned(),
-        place: METRICS.iter().position(|(name, _)| *name == "downtime_ms").unwrap(),
+        column: *Column::ALL.iter().find(|it| it.metric == Metric::Downtime).unwrap(),
     }
 }

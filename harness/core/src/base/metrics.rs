@@ -72,8 +72,8 @@ impl MetricDef {
 /// Defines [`Metric`] and [`METRICS`] from one table.
 macro_rules! metrics {
     ($($id:ident $name:literal $unit:ident $scope:ident $description:literal,)*) => {
-        /// Identifies a metric in code. Its name is for scenarios and reports.
-        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        /// Identifies a metric in code. Its name is for scenarios and reports. Metrics are ordered as in reports.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Metric {
             $(#[doc = $description] $id,)*
         }

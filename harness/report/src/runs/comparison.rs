@@ -1,6 +1,6 @@
 //! The table that compares the metrics of two sets of runs.
 
-use firedrill_analysis::runs::{CONFIDENCE_ALL, Change, Comparison, Key};
+use firedrill_analysis::runs::{CONFIDENCE_ALL, Change, Comparison, Key, Side};
 
 use crate::columns::aligned;
 
@@ -14,7 +14,7 @@ pub fn comparison_table(comparison: &Comparison) -> String {
         |get: fn(&Key) -> &String| first.is_some_and(|x| comparison.metrics.iter().all(|y| get(&x.key) == get(&y.key)));
     let (one_scenario, one_system) = (same(|key| &key.scenario), same(|key| &key.system));
     for metric in &comparison.metrics {
-        let unit = metric.key.unit();
+        let unit = metric.key.column.unit;
         let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| unit.human(value));
         let signed = |value: f64| format!("{}{}", if value > 0.0 { "+" } else { "" }, unit.human(value));
         let mut name = metric.key.label();
@@ -24,21 +24,21 @@ pub fn comparison_table(comparison: &Comparison) -> String {
         if !one_scenario {
             name = format!("{} {name}", metric.key.scenario);
         }
-        let runs = |(count, _): (usize, Option<f64>), unresolved: usize| match unresolved {
-            0 => count.to_string(),
-            some => format!("{count} (+{some} unresolved)"),
+        let runs = |side: Side| match side.unresolved {
+            0 => side.runs.to_string(),
+            some => format!("{} (+{some} unresolved)", side.runs),
         };
         lines.push(vec![
             name,
-            cell(metric.a.1),
-            cell(metric.b.1),
+            cell(metric.a.median),
+            cell(metric.b.median),
             metric.difference.map_or_else(|| "–".to_owned(), signed),
             metric.interval.map_or_else(
                 || "–".to_owned(),
                 |(low, high)| format!("{} to {}", signed(low), signed(high)),
             ),
-            runs(metric.a, metric.unresolved.0),
-            runs(metric.b, metric.unresolved.1),
+            runs(metric.a),
+            runs(metric.b),
             metric.change.as_str().to_owned(),
         ]);
     }

@@ -32,7 +32,8 @@ pub fn spread_table(readings: &Readings) -> String {
         let mut lines = vec![head.map(str::to_owned).to_vec()];
         let several = shown.iter().any(|spread| spread.key.system != shown[0].key.system);
         lines.extend(shown.iter().map(|spread| {
-            let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| spread.unit.human(value));
+            let cell =
+                |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| spread.key.column.unit.human(value));
             let count = |count: usize| {
                 if count == 0 {
                     "–".to_owned()
@@ -46,7 +47,13 @@ pub fn spread_table(readings: &Readings) -> String {
             };
             let interval = spread.median_interval.map_or_else(
                 || "–".to_owned(),
-                |(low, high)| format!("{} to {}", spread.unit.human(low), spread.unit.human(high)),
+                |(low, high)| {
+                    format!(
+                        "{} to {}",
+                        spread.key.column.unit.human(low),
+                        spread.key.column.unit.human(high)
+                    )
+                },
             );
             vec![
                 name,
