@@ -11,20 +11,20 @@ use firedrill_analysis::{
     window::History,
 };
 use firedrill_core::{
-    base::Exit,
+    base::{Exit, expr::Metric},
     history::{Class, HarnessKind},
 };
 use serde::Serialize;
 
-/// The columns of the recovery table, named as in budgets.
-pub(crate) const TABLE_METRICS: [&str; 7] = [
-    "failover",
-    "time_to_first_success",
-    "time_to_recover",
-    "time_to_recover_after_heal",
-    "drained",
-    "worst_gap",
-    "downtime",
+/// The columns of the recovery table.
+pub(crate) const TABLE_METRICS: [Metric; 7] = [
+    Metric::Failover,
+    Metric::TimeToFirstSuccess,
+    Metric::TimeToRecover,
+    Metric::TimeToRecoverAfterHeal,
+    Metric::Drained,
+    Metric::WorstGap,
+    Metric::Downtime,
 ];
 
 /// Says why a run has no recovery metrics.

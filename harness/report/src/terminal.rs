@@ -8,11 +8,12 @@ use firedrill_analysis::{
     verdict::{BudgetVerdict, RunAnalysis, headline::is_main_row},
 };
 use firedrill_core::{
-    base::{Exit, Nanos},
+    base::{Exit, Nanos, expr::Metric},
     history::{Class, FaultOutcome, FaultWindow, MigrationEnd, Phase},
 };
 
 use crate::{
+    columns::aligned_rows,
     headline::{self, TABLE_METRICS, answers, distinct_rows},
     sparkline::bar,
 };
@@ -369,14 +370,11 @@ fn table(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::Re
         return Ok(());
     }
     writeln!(out)?;
-    let metric = |row: &Row, name: &str| row.metric(name).copied().unwrap_or(Measurement::None);
-    let mut head = vec!["fault", "class"];
-    head.extend(
-        TABLE_METRICS
-            .iter()
-            .filter(|name| rows.iter().any(|row| metric(row, name) != Measurement::None)),
-    );
-    let mut lines: Vec<Vec<String>> = vec![head.iter().map(|h| (*h).to_owned()).collect()];
+    let value = |row: &Row, metric: Metric| row.measurement(metric).copied().unwrap_or_default();
+    let is_measured = |metric: &Metric| rows.iter().any(|row| value(row, *metric) != Measurement::None);
+    let metrics = Vec::from_iter(TABLE_METRICS.into_iter().filter(is_measured));
+    let head = ["fault", "class"].into_iter().chain(metrics.iter().map(|it| it.name()));
+    let mut lines = vec![Vec::from_iter(head.map(str::to_owned))];
     for row in &rows {
         let name = if analysis.history.systems.len() > 1 {
             format!("{}.{}", row.system, row.fault)
@@ -384,26 +382,10 @@ fn table(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::Re
             row.fault.clone()
         };
         let mut line = vec![name, row.class.to_owned()];
-        line.extend(head[2..].iter().map(|name| metric(row, name).with_bound()));
+        line.extend(metrics.iter().map(|metric| value(row, *metric).with_bound()));
         lines.push(line);
     }
-    let widths: Vec<usize> = (0..head.len())
-        .map(|c| lines.iter().map(|l| l[c].chars().count()).max().unwrap_or(0))
-        .collect();
-    for (number, line) in lines.iter().enumerate() {
-        let text: Vec<String> = line
-            .iter()
-            .zip(&widths)
-            .enumerate()
-            .map(|(column, (cell, width))| {
-                if column < 2 {
-                    format!("{cell:<width$}")
-                } else {
-                    format!("{cell:>width$}")
-                }
-            })
-            .collect();
-        let text = text.join("  ");
+    for (number, text) in aligned_rows(&lines, 2).into_iter().enumerate() {
         writeln!(out, "  {}", if number == 0 { style.dim(&text) } else { text })?;
     }
     Ok(())

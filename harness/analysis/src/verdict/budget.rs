@@ -20,7 +20,7 @@ use firedrill_core::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    checks::DataLoss,
+    checks::{DataLoss, Verdict},
     metrics::{
         Measurement, Metrics,
         admin::OperationMetrics,
@@ -39,6 +39,16 @@ pub enum BudgetVerdict {
     Unknown,
     /// The budget was exceeded.
     Fail,
+}
+
+impl From<BudgetVerdict> for Verdict {
+    fn from(verdict: BudgetVerdict) -> Self {
+        match verdict {
+            BudgetVerdict::Pass => Self::Pass,
+            BudgetVerdict::Unknown => Self::Unknown,
+            BudgetVerdict::Fail => Self::Fail,
+        }
+    }
 }
 
 /// A budget with its measurement and verdict.

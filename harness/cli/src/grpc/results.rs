@@ -9,7 +9,7 @@ use firedrill::{
 };
 use firedrill_analysis::{
     checks::{Finding, Verdict},
-    verdict::{BudgetResult, BudgetVerdict},
+    verdict::BudgetResult,
 };
 use firedrill_proto::firedrill::v1 as wire;
 
@@ -72,11 +72,7 @@ fn check(finding: &Finding) -> wire::Check {
 fn budget(budget: &BudgetResult) -> wire::Budget {
     wire::Budget {
         expression: budget.expr.clone(),
-        verdict: verdict(match budget.verdict {
-            BudgetVerdict::Pass => Verdict::Pass,
-            BudgetVerdict::Fail => Verdict::Fail,
-            BudgetVerdict::Unknown => Verdict::Unknown,
-        }),
+        verdict: verdict(budget.verdict.into()),
         actual: Some(measurement(budget.actual)),
         detail: budget.why.clone(),
     }

@@ -8,10 +8,13 @@ use firedrill_analysis::{
         Measurement,
         recovery::{self, ALL_CLIENTS, RUN},
     },
-    verdict::{BudgetResult, BudgetVerdict, RunAnalysis, headline::is_main_row, result::RestartBreakdown},
+    verdict::{BudgetResult, RunAnalysis, headline::is_main_row, result::RestartBreakdown},
     window::History,
 };
-use firedrill_core::{base::Nanos, history::FaultWindow};
+use firedrill_core::{
+    base::{Nanos, expr::Metric},
+    history::FaultWindow,
+};
 use serde::Serialize;
 
 use super::{
@@ -27,21 +30,21 @@ use crate::{
 };
 
 /// The metrics that [`TABLE_METRICS`] leaves out, as two tables that each fit the page.
-const REACTION_METRICS: [&str; 7] = [
-    "time_to_impact",
-    "detect",
-    "time_to_first_success_after_heal",
-    "sessions_back",
-    "replica_catch_up",
-    "time_to_full_recovery",
-    "all_clear",
+const REACTION_METRICS: [Metric; 7] = [
+    Metric::TimeToImpact,
+    Metric::Detect,
+    Metric::TimeToFirstSuccessAfterHeal,
+    Metric::SessionsBack,
+    Metric::ReplicaCatchUp,
+    Metric::TimeToFullRecovery,
+    Metric::AllClear,
 ];
-const IMPACT_METRICS: [&str; 5] = [
-    "relapses",
-    "second_dip",
-    "goodput",
-    "amplification",
-    "lost_user_seconds",
+const IMPACT_METRICS: [Metric; 5] = [
+    Metric::Relapses,
+    Metric::SecondDip,
+    Metric::Goodput,
+    Metric::Amplification,
+    Metric::LostUserSeconds,
 ];
 
 const RECOVERY_NOTE: &str = "Times count from the fault; “drained” and “after heal” count from the heal. The whole \
@@ -90,11 +93,7 @@ fn restarts(analysis: &RunAnalysis) -> Table {
 
 fn budgets(analysis: &RunAnalysis) -> Table {
     let row = |budget: &BudgetResult| Row {
-        verdict: match budget.verdict {
-            BudgetVerdict::Pass => "pass",
-            BudgetVerdict::Unknown => "unknown",
-            BudgetVerdict::Fail => "fail",
-        },
+        verdict: Verdict::from(budget.verdict).as_str(),
         cells: vec![budget.expr.clone(), budget.format_actual(), budget.why.clone()],
     };
     Table::new(&["budget", "#measured", "reason"], analysis.budgets.iter().map(row))
@@ -140,27 +139,27 @@ fn recovery_tables(analysis: &RunAnalysis) -> Vec<Table> {
     ]
 }
 
-fn metrics(history: &History, rows: &[&recovery::Row], names: &[&str]) -> Table {
+fn metrics(history: &History, rows: &[&recovery::Row], shown: &[Metric]) -> Table {
     let mut columns = ["fault", "class", "clients"].map(str::to_owned).to_vec();
-    columns.extend(names.iter().map(|name| format!("#{}", name.replace('_', " "))));
+    columns.extend(shown.iter().map(|it| format!("#{}", it.name().replace('_', " "))));
     let cells = |row: &&recovery::Row| {
         let fault = if row.fault == RUN { "whole run" } else { &row.fault };
         let group = if row.group == ALL_CLIENTS { "" } else { &row.group };
         let mut cells = vec![fault.to_owned(), class_label(history, row), group.to_owned()];
-        cells.extend(names.iter().map(|name| metric(row, name)));
+        cells.extend(shown.iter().map(|metric| metric_cell(row, *metric)));
         cells
     };
     Table::new(&columns, rows.iter().map(cells))
 }
 
-fn metric(row: &recovery::Row, name: &str) -> String {
-    let measurement = row.metric(name).copied().unwrap_or(Measurement::None);
-    match (name, measurement) {
-        ("relapses", Measurement::Value { value, .. }) => value.to_string(),
-        ("amplification" | "lost_user_seconds", Measurement::Value { value, below, above }) => {
+fn metric_cell(row: &recovery::Row, metric: Metric) -> String {
+    let measurement = row.measurement(metric).copied().unwrap_or_default();
+    match (metric, measurement) {
+        (Metric::Relapses, Measurement::Value { value, .. }) => value.to_string(),
+        (Metric::Amplification | Metric::LostUserSeconds, Measurement::Value { value, below, above }) => {
             format!("{value} ± {}", below.max(above))
         }
-        ("second_dip" | "goodput", Measurement::Value { value, below, above }) => {
+        (Metric::SecondDip | Metric::Goodput, Measurement::Value { value, below, above }) => {
             format!("{:.1} ± {:.1} %", value * 100.0, below.max(above) * 100.0)
         }
         _ => measurement.with_bound(),
