@@ -53,7 +53,7 @@ pub const ALL: &[Output] = &[
     Output {
         file_name: "trace.otlp.json",
         description: "the run as an OTLP/JSON trace, with a span for each phase, fault and outage",
-        render: crate::otlp::render,
+        render: crate::trace::otlp::render,
     },
 ];
 

@@ -2,6 +2,7 @@
 
 mod cross_check;
 mod host;
+mod operations;
 mod pages;
 mod reported_recovery;
 

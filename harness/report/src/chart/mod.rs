@@ -15,8 +15,8 @@ use self::{
     scale::{LEFT, RIGHT, TimeAxis, WIDTH, round_to_tenth, round_up_step, text_width},
 };
 use crate::{
-    headline::{Answer, answers, verdict_word},
     render_error::RenderError,
+    text::headline::{Answer, answers, verdict_word},
     timeline::{ClassSeries, PALETTE, SystemTimeline, Timeline},
 };
 

@@ -15,8 +15,11 @@ use firedrill_analysis::{
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 
 use crate::{
-    headline::{answers, full_recovery, verdict_word},
     render_error::RenderError,
+    text::{
+        errors,
+        headline::{answers, full_recovery, verdict_word},
+    },
     timeline::{PALETTE, Timeline},
 };
 
@@ -40,7 +43,7 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         reasons => Value::from(Serde(&analysis.reason_texts())),
         warnings => Value::from(Serde(&analysis.warnings)),
         window => Value::from_safe_string(violating_window(analysis).unwrap_or_default()),
-        errors => Value::from(Serde(crate::errors::lines(analysis))),
+        errors => Value::from(Serde(errors::lines(analysis))),
         sections => Value::from(Serde(tables::sections(analysis))),
         load => Value::from(Serde(analysis.load.cells())),
         seed => analysis.seed,

@@ -23,9 +23,11 @@ use super::{
     table::{NO_VALUE, Row, Table},
 };
 use crate::{
-    fault_names,
-    headline::{TABLE_METRICS, class_label, distinct_rows},
-    nodes, pod_restarts,
+    text::{
+        fault_names,
+        headline::{TABLE_METRICS, class_label, distinct_rows},
+        nodes, pod_restarts,
+    },
     timeline::milestones,
 };
 

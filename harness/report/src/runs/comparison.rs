@@ -2,7 +2,7 @@
 
 use firedrill_analysis::runs::{CONFIDENCE_ALL, Change, Comparison, Key, Side};
 
-use crate::columns::aligned;
+use crate::text::columns::aligned;
 
 /// Formats the comparison as a table, followed by totals and caveats.
 #[must_use]

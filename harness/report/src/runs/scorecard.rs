@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use firedrill_analysis::runs::{OutageComparison, OutageVerdict, Scorecard, ScorecardRow};
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 
-use crate::{columns::aligned, html::STYLE, render_error::RenderError, timeline::PALETTE};
+use crate::{html::STYLE, render_error::RenderError, text::columns::aligned, timeline::PALETTE};
 
 const COLUMNS: [&str; 6] = [
     "outage",

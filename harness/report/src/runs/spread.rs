@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use firedrill_analysis::runs::{Readings, Spread, describe_runs, spreads};
 
-use crate::columns::aligned;
+use crate::text::columns::aligned;
 
 /// Formats the statistics of the headline metrics as a table, followed by caveats.
 #[must_use]

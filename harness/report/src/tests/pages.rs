@@ -1,7 +1,7 @@
 //! Tests of report.html and chart.svg. `.ci/report.py` checks them in a browser.
 
 use super::*;
-use crate::headline::answers;
+use crate::text::headline::answers;
 
 fn timeline(analysis: &RunAnalysis) -> Value {
     let page = output(analysis, "report.html");

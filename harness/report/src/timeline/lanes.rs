@@ -17,7 +17,7 @@ use firedrill_core::{
 use serde::Serialize;
 
 use super::{milestones, ms};
-use crate::fault_names;
+use crate::text::fault_names;
 
 /// The colour of a recovery that succeeded.
 pub(super) const RECOVERED: &str = "pass";

@@ -1,5 +1,7 @@
 //! Spans, independent of any exporter, and the trace of a whole run. See docs/telemetry.md.
 
+#[cfg(feature = "otlp")]
+pub(crate) mod otlp;
 mod run;
 
 use firedrill_core::{
@@ -9,7 +11,7 @@ use firedrill_core::{
 
 pub use run::{run_trace, violation_span};
 
-use crate::RenderError;
+use crate::render_error::RenderError;
 
 /// The version of the OpenTelemetry semantic conventions that attribute names follow.
 pub const SCHEMA_URL: &str = "https://opentelemetry.io/schemas/1.45.0";

@@ -1,5 +1,7 @@
 //! The terminal summary of a finished run: the verdict, the reasons for it, then the metrics.
 
+mod sparkline;
+
 use std::fmt::Write as _;
 
 use firedrill_analysis::{
@@ -12,10 +14,12 @@ use firedrill_core::{
     history::{Class, FaultOutcome, FaultWindow, MigrationEnd, Phase},
 };
 
-use crate::{
+use self::sparkline::bar;
+use crate::text::{
     columns::aligned_rows,
+    errors,
     headline::{self, TABLE_METRICS, answers, distinct_rows},
-    sparkline::bar,
+    nodes, pod_restarts,
 };
 
 /// Width of the timeline, in characters.
@@ -69,14 +73,14 @@ pub fn summary(analysis: &RunAnalysis, colour: bool) -> String {
     let mut out = String::new();
     // Writing to a String never fails.
     let _ = headline(&mut out, analysis, style)
-        .and_then(|()| crate::errors::write(&mut out, analysis))
+        .and_then(|()| errors::write(&mut out, analysis))
         .and_then(|()| timeline(&mut out, analysis, style))
         .and_then(|()| faults(&mut out, analysis, style))
         .and_then(|()| phases(&mut out, analysis, style))
         .and_then(|()| table(&mut out, analysis, style))
         .and_then(|()| full_recovery(&mut out, analysis))
         .and_then(|()| distributions(&mut out, analysis, style))
-        .and_then(|()| crate::nodes::write(&mut out, analysis))
+        .and_then(|()| nodes::write(&mut out, analysis))
         .and_then(|()| budgets(&mut out, analysis, style))
         .and_then(|()| checks(&mut out, analysis, style))
         .and_then(|()| footer(&mut out, analysis, style));
@@ -352,7 +356,7 @@ fn distributions(out: &mut String, analysis: &RunAnalysis, style: Style) -> std:
         writeln!(out)?;
     }
     for one in found {
-        let bars = style.with("36", &crate::sparkline::of_times(&one.values_ms));
+        let bars = style.with("36", &sparkline::of_times(&one.values_ms));
         writeln!(out, "  {:<28} {}  {bars}", one.title(), one.format_stats())?;
     }
     Ok(())
@@ -450,9 +454,7 @@ fn footer(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
         load.offered, load.ok, load.failed, load.unknown, load.shed, load.lag_p99_ms
     )?;
     for restart in &analysis.pod_restarts {
-        let parts = crate::pod_restarts::PARTS
-            .into_iter()
-            .zip(crate::pod_restarts::cells(restart));
+        let parts = pod_restarts::PARTS.into_iter().zip(pod_restarts::cells(restart));
         let parts: Vec<String> = parts.map(|(part, time)| format!("{part} {time}")).collect();
         writeln!(out, "  {} restarted: {}", restart.node, parts.join(", "))?;
     }
