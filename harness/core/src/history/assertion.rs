@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::CustomEvent;
 use crate::base::Nanos;
 
 /// The output of the Antithesis SDK in a node, from one start to the next. Recorded at the end of the run.
@@ -24,14 +23,4 @@ pub struct NodeAssertions {
     pub unreadable: Option<String>,
 }
 
-impl CustomEvent for NodeAssertions {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-crate::register_payload!(NodeAssertions as CustomEvent, "node_assertions");
+crate::register_event!(NodeAssertions, "node_assertions");

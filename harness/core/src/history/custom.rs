@@ -62,6 +62,25 @@ macro_rules! register_payload {
     };
 }
 
+/// Implements [`CustomEvent`] for a struct with the fields `at` and `system`, and registers the struct under `tag`. For example:
+/// `register_event!(LateAck, "late_ack")`. Use [`register_payload!`] to override other methods of the trait.
+#[macro_export]
+macro_rules! register_event {
+    ($type:ty, $tag:literal) => {
+        impl $crate::history::CustomEvent for $type {
+            fn at(&self) -> $crate::base::Nanos {
+                self.at
+            }
+
+            fn system(&self) -> &str {
+                &self.system
+            }
+        }
+
+        $crate::register_payload!($type as CustomEvent, $tag);
+    };
+}
+
 /// An event that a system or workload defines. Its tag field is `type`.
 pub trait CustomEvent: Payload {
     /// Returns the time of the event. For a request, this is when it ended.

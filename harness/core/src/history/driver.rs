@@ -4,7 +4,6 @@ use std::{ops::Range, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::CustomEvent;
 use crate::base::Nanos;
 
 /// The user and session number of a driver's consumer, which is the recipient of every put.
@@ -31,16 +30,6 @@ impl DriverDelay {
     }
 }
 
-impl CustomEvent for DriverDelay {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
 /// The broker had nothing left for the consumer, or for one session. Everything that it stored by `at` has been delivered, or never will be.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerDrained {
@@ -52,16 +41,6 @@ pub struct ConsumerDrained {
     pub at: Nanos,
 }
 
-impl CustomEvent for ConsumerDrained {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
 /// The drain timed out, but not because of this system. What it still lacks is loss that its guarantee allows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SystemDrained {
@@ -69,16 +48,6 @@ pub struct SystemDrained {
     pub system: String,
     /// The drain's deadline.
     pub at: Nanos,
-}
-
-impl CustomEvent for SystemDrained {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
 }
 
 /// The sessions of a `send` load have been set up.
@@ -94,17 +63,7 @@ pub struct SessionsSetUp {
     pub timeouts_ms: Vec<(Range<u64>, u64)>,
 }
 
-impl CustomEvent for SessionsSetUp {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-crate::register_payload!(SessionsSetUp as CustomEvent, "sessions_set_up");
-crate::register_payload!(SystemDrained as CustomEvent, "system_drained");
-crate::register_payload!(DriverDelay as CustomEvent, "driver_delay");
-crate::register_payload!(ConsumerDrained as CustomEvent, "consumer_drained");
+crate::register_event!(SessionsSetUp, "sessions_set_up");
+crate::register_event!(SystemDrained, "system_drained");
+crate::register_event!(DriverDelay, "driver_delay");
+crate::register_event!(ConsumerDrained, "consumer_drained");

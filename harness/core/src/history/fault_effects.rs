@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::CustomEvent;
 use crate::base::Nanos;
 
 /// What a fault declares about itself. The analysis reads this, never the fault's kind.
@@ -109,36 +108,6 @@ pub struct DiskRecovery {
     pub incomplete_search: Option<String>,
 }
 
-impl CustomEvent for DiskRecovery {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-impl CustomEvent for NodeUnreachable {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-impl CustomEvent for DiskPowerLoss {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-crate::register_payload!(NodeUnreachable as CustomEvent, "node_unreachable");
-crate::register_payload!(DiskPowerLoss as CustomEvent, "disk_power_loss");
-crate::register_payload!(DiskRecovery as CustomEvent, "disk_recovery");
+crate::register_event!(NodeUnreachable, "node_unreachable");
+crate::register_event!(DiskPowerLoss, "disk_power_loss");
+crate::register_event!(DiskRecovery, "disk_recovery");

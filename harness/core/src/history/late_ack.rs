@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::CustomEvent;
 use crate::base::Nanos;
 
 /// A write was acknowledged after its attempt had timed out. Metrics still count the attempt as unknown, but the data
@@ -17,14 +16,4 @@ pub struct LateAck {
     pub item: u64,
 }
 
-impl CustomEvent for LateAck {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-crate::register_payload!(LateAck as CustomEvent, "late_ack");
+crate::register_event!(LateAck, "late_ack");

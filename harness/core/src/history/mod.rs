@@ -3,7 +3,7 @@
 //! Recovery metrics and checks are pure functions of the history, so a run directory can be analyzed again on its own.
 //! A [`Recorder`] writes events during a run, and [`read`] loads them afterwards.
 //!
-//! An extension adds its own events with [`register_payload!`].
+//! An extension adds its own events with [`register_event!`] or [`register_payload!`].
 
 mod assertion;
 #[cfg(any(test, feature = "testing"))]
@@ -72,7 +72,7 @@ pub use trace_context::{TraceContext, TraceIds};
 pub use traffic::{FailedTraffic, TrafficChecked, TrafficFailure};
 pub use windows::{FaultOutcome, FaultWindow, Phases, fault_windows};
 
-pub use crate::{register_application_errors, register_payload};
+pub use crate::{register_application_errors, register_event, register_payload};
 
 /// The name of the history file in a run directory.
 pub const FILE_NAME: &str = "history.bin.zst";

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::CustomEvent;
 use crate::base::Nanos;
 
 /// Which paths a [`PathsChecked`] covers.
@@ -88,25 +87,5 @@ pub struct ReplicaRead {
     pub error: Option<String>,
 }
 
-impl CustomEvent for PathsChecked {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-impl CustomEvent for ReplicaRead {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-crate::register_payload!(ReplicaRead as CustomEvent, "replica_read");
-crate::register_payload!(PathsChecked as CustomEvent, "paths_checked");
+crate::register_event!(ReplicaRead, "replica_read");
+crate::register_event!(PathsChecked, "paths_checked");

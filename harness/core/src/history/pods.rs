@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::CustomEvent;
 use crate::base::Nanos;
 
 /// A node's container ended, and its successor became ready. The times are in this order.
@@ -37,25 +36,5 @@ pub struct ClockError {
     pub error_ns: u64,
 }
 
-impl CustomEvent for PodRestart {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-impl CustomEvent for ClockError {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-crate::register_payload!(PodRestart as CustomEvent, "pod_restart");
-crate::register_payload!(ClockError as CustomEvent, "clock_error");
+crate::register_event!(PodRestart, "pod_restart");
+crate::register_event!(ClockError, "clock_error");

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{CustomEvent, CustomSubject};
+use super::CustomSubject;
 use crate::base::Nanos;
 
 /// What to do with a key. Each value is written at most once in a run, and is from 1 to 2^63 - 1.
@@ -60,15 +60,5 @@ pub struct FinalValue {
     pub reply: RegisterReply,
 }
 
-impl CustomEvent for FinalValue {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
 crate::register_payload!(RegisterOperation as CustomSubject, "register");
-crate::register_payload!(FinalValue as CustomEvent, "final_value");
+crate::register_event!(FinalValue, "final_value");

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Class, CustomEvent};
+use super::Class;
 use crate::base::Nanos;
 
 /// Each kind of traffic was sent through each serving node after the load had ended. Such a pair is a path.
@@ -47,14 +47,4 @@ pub enum TrafficFailure {
     TakenNowhere,
 }
 
-impl CustomEvent for TrafficChecked {
-    fn at(&self) -> Nanos {
-        self.at
-    }
-
-    fn system(&self) -> &str {
-        &self.system
-    }
-}
-
-crate::register_payload!(TrafficChecked as CustomEvent, "traffic_checked");
+crate::register_event!(TrafficChecked, "traffic_checked");
