@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{
-    Class, Event, FaultChange, FaultEvent, GroupStatus, MigrationChange, MigrationEnd, MigrationEvent, Move, MovePhase,
-    NodeStatus, Observed, Operation, Outcome, Phase, PhaseEvent, ProcessChange, ProcessEvent, ProgressCounts,
-    SessionChange, SessionEvent, Subject,
+use crate::{
+    base::Nanos,
+    history::{
+        Class, Event, FaultChange, FaultEvent, GroupStatus, MigrationChange, MigrationEnd, MigrationEvent, Move,
+        MovePhase, NodeStatus, Observed, Operation, Outcome, Phase, PhaseEvent, ProcessChange, ProcessEvent,
+        ProgressCounts, SessionChange, SessionEvent, Subject,
+    },
 };
-use crate::base::Nanos;
 
 pub fn phase(ms: u64, phase: Phase) -> Event {
     Event::Phase(PhaseEvent::new(Nanos::from_millis(ms), phase))
@@ -74,8 +76,8 @@ pub fn fault(at: Nanos, id: &str, target: &str, change: FaultChange) -> FaultEve
         system: "main".to_owned(),
         targets: vec![target.to_owned()],
         shards: Vec::new(),
-        effects: super::FaultEffects {
-            scope: super::FaultScope::Nodes,
+        effects: crate::history::FaultEffects {
+            scope: crate::history::FaultScope::Nodes,
             ..Default::default()
         },
         resolved: None,

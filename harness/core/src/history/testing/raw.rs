@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use super::codec::{self, JSON, PREFIX_BYTES, parse_prefix};
+use crate::history::file::codec::{self, JSON, PREFIX_BYTES, parse_prefix};
 
 /// Returns a JSON record with this body, which need not be valid.
 #[must_use]

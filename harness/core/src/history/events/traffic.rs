@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Class;
-use crate::base::Nanos;
+use crate::base::{Class, Nanos};
 
 /// Each kind of traffic was sent through each serving node after the load had ended. Such a pair is a path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,7 +15,7 @@ pub struct TrafficChecked {
     pub working: u64,
     /// The number of paths without a result, because the system was too slow or did not answer at all.
     pub undecided: u64,
-    /// The other paths. [`judge_traffic`](super::judge_traffic) decides which of them are defects.
+    /// The other paths. The analysis decides which of them are defects.
     pub failed: Vec<FailedTraffic>,
 }
 

@@ -4,11 +4,14 @@ use std::{collections::BTreeMap, ops::ControlFlow, path::Path, sync::Arc};
 
 use proptest::{collection::vec, option, prelude::*};
 
-use super::{
-    raw::{edit_json, json_record, pack},
-    *,
+use super::codec;
+use crate::{
+    base::Nanos,
+    history::{
+        raw::{edit_json, json_record, pack},
+        *,
+    },
 };
-use crate::base::Nanos;
 
 fn header() -> Header {
     Header {

@@ -9,10 +9,8 @@ use std::{
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{
-    Event, FILE_NAME, FORMAT, Header, OLD_FILE_NAME,
-    codec::{self, Decoder, PREFIX_BYTES, RecordError},
-};
+use super::codec::{self, Decoder, PREFIX_BYTES, RecordError};
+use crate::history::{Event, FILE_NAME, FORMAT, Header, OLD_FILE_NAME};
 
 /// The initial size of the buffer for decompressed records.
 const BUFFER_BYTES: usize = 128 << 10;

@@ -5,14 +5,14 @@ use std::{
     time::Duration,
 };
 
-pub use super::build::session;
-use super::{
-    Class, Custom, CustomChange, Delivered, Event, Header, Operation, Outcome, Phase, ReadBack, ReadItem, Subject,
-    build,
-    synthetic::{Effect, OutageSpec, Script},
-};
+pub use crate::history::build::session;
 use crate::{
     base::Nanos,
+    history::{
+        Class, Custom, CustomChange, Delivered, Event, Header, Operation, Outcome, Phase, ReadBack, ReadItem, Subject,
+        build,
+        synthetic::{Effect, OutageSpec, Script},
+    },
     plan::{RecordedPlan, RecordedSystem},
 };
 
@@ -221,7 +221,7 @@ pub fn read_mut(event: &mut Event) -> Option<&mut ReadBack> {
     }
 }
 
-pub fn fault_mut(event: &mut Event) -> Option<&mut super::FaultEvent> {
+pub fn fault_mut(event: &mut Event) -> Option<&mut crate::history::FaultEvent> {
     match event {
         Event::Fault(fault) => Some(fault),
         _ => None,

@@ -4,12 +4,12 @@ use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
 use rand::Rng as _;
 
-use super::{
-    Class, Delivered, Event, FaultChange, Header, Operation, Outcome, Phase, PhaseEvent, ProcessChange, ReadBack,
-    ReadItem, SessionChange, Subject, build, writer::Writer,
-};
 use crate::{
     base::{Expr, Nanos, RngStreams},
+    history::{
+        Class, Delivered, Event, FaultChange, Header, Operation, Outcome, Phase, PhaseEvent, ProcessChange, ReadBack,
+        ReadItem, SessionChange, Subject, build, file::writer::Writer,
+    },
     plan::{RecordedLoad, RecordedPlan, RecordedSystem, SteadyState},
 };
 

@@ -2,7 +2,7 @@
 //!
 //! A record is its kind (1 byte), the length of its body (4 bytes, little-endian) and the body. Frequent events are
 //! written field by field in postcard's wire format, and are decoded in place so that their memory is reused. Any
-//! change to their fields needs a new [`FORMAT`](super::FORMAT).
+//! change to their fields needs a new [`FORMAT`](crate::history::FORMAT).
 
 use std::{collections::BTreeMap, io, mem, sync::Arc};
 
@@ -12,18 +12,20 @@ use postcard::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Custom, Delivered, Event, Family, GroupStatus, Move, MovePhase, NodeStatus, Notification, Observed, Operation,
-    Outcome, Placement, ReadBack, ReadItem, ReplicaChecksums, SessionChange, SessionEvent, ShardHandoff, Subject,
+use crate::{
+    base::{Class, Nanos, UnknownClass},
+    history::{
+        Custom, Delivered, Event, Family, GroupStatus, Move, MovePhase, NodeStatus, Notification, Observed, Operation,
+        Outcome, Placement, ReadBack, ReadItem, ReplicaChecksums, SessionChange, SessionEvent, ShardHandoff, Subject,
+    },
 };
-use crate::base::{Class, Nanos, UnknownClass};
 
 /// The size of a record's kind and length.
-pub(super) const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 /// The kind of the header, and of every event that has no binary form.
-pub(super) const JSON: u8 = 1;
+pub(crate) const JSON: u8 = 1;
 /// The kind of the closing record.
-pub(super) const CLOSING: u8 = 2;
+pub(crate) const CLOSING: u8 = 2;
 
 /// Why a record is not an event.
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +60,7 @@ type Output = postcard::Serializer<ExtendFlavor<Vec<u8>>>;
 type Input<'a> = postcard::Deserializer<'a, Slice<'a>>;
 
 /// Appends a record whose body `write` appends. After an error, `out` is as it was.
-pub(super) fn append_record(
+pub(crate) fn append_record(
     out: &mut Vec<u8>,
     kind: u8,
     write: impl FnOnce(&mut Vec<u8>) -> io::Result<()>,
@@ -73,25 +75,25 @@ pub(super) fn append_record(
 }
 
 /// Returns the kind and the length of the body of the record that `bytes` starts with.
-pub(super) fn parse_prefix(bytes: &[u8]) -> Option<(u8, usize)> {
+pub(crate) fn parse_prefix(bytes: &[u8]) -> Option<(u8, usize)> {
     let [kind, length @ ..] = *bytes.first_chunk::<PREFIX_BYTES>()?;
     Some((kind, u32::from_le_bytes(length) as usize))
 }
 
 /// Appends a JSON record.
-pub(super) fn append_json(out: &mut Vec<u8>, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn append_json(out: &mut Vec<u8>, value: &impl Serialize) -> io::Result<()> {
     append_record(out, JSON, |out| Ok(serde_json::to_writer(out, value)?))
 }
 
 /// Returns a JSON record with this body, which need not be valid.
-pub(super) fn json_record(body: &[u8]) -> Vec<u8> {
+pub(crate) fn json_record(body: &[u8]) -> Vec<u8> {
     let mut record = Vec::new();
     append_record(&mut record, JSON, |out| io::Write::write_all(out, body)).expect("the body is below 4 GiB");
     record
 }
 
 /// Returns the body of the closing record.
-pub(super) fn closing_body(events: u64, hash: u64) -> Vec<u8> {
+pub(crate) fn closing_body(events: u64, hash: u64) -> Vec<u8> {
     [events.to_le_bytes(), hash.to_le_bytes()].concat()
 }
 
@@ -109,7 +111,7 @@ fn append_binary(out: &mut Vec<u8>, kind: u8, value: &impl Field) -> io::Result<
 macro_rules! binary_events {
     ($($kind:literal => $variant:ident),+) => {
         /// Appends the record of an event. Fails if a custom payload could not be read back.
-        pub(super) fn append_event(out: &mut Vec<u8>, event: &Event) -> io::Result<()> {
+        pub(crate) fn append_event(out: &mut Vec<u8>, event: &Event) -> io::Result<()> {
             match event {
                 $(Event::$variant(it) => append_binary(out, $kind, it),)+
                 other => append_json(out, other),
@@ -118,10 +120,10 @@ macro_rules! binary_events {
 
         /// Decodes records into the previous event of the same kind.
         #[derive(Default)]
-        pub(super) struct Decoder([Option<Event>; 1 + [JSON, CLOSING, $($kind),+].len()]);
+        pub(crate) struct Decoder([Option<Event>; 1 + [JSON, CLOSING, $($kind),+].len()]);
 
         impl Decoder {
-            pub(super) fn decode(&mut self, kind: u8, body: &[u8]) -> Result<&Event> {
+            pub(crate) fn decode(&mut self, kind: u8, body: &[u8]) -> Result<&Event> {
                 let slot = self.0.get_mut(usize::from(kind)).ok_or_else(|| error(Problem::Kind(kind)))?;
                 let mut input = Input::from_bytes(body);
                 match (kind, &mut *slot) {

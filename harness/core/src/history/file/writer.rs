@@ -11,10 +11,8 @@ use std::{
 
 use xxhash_rust::xxh3::Xxh3;
 
-use super::{
-    codec,
-    event::{Event, Header},
-};
+use super::codec;
+use crate::history::{Event, Header};
 
 /// The zstd compression level. Level 1 is fast enough not to disturb measurements.
 const LEVEL: i32 = 1;
@@ -22,7 +20,7 @@ const LEVEL: i32 = 1;
 const BATCH_BYTES: usize = 64 << 10;
 
 /// An open history file.
-pub(super) struct Writer {
+pub(crate) struct Writer {
     encoder: zstd::stream::write::Encoder<'static, BufWriter<File>>,
     batch: Vec<u8>,
     written: usize,
@@ -31,7 +29,7 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Creates the file. Fails if it exists.
-    pub(super) fn create(path: &Path) -> io::Result<Self> {
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
         let file = File::options().write(true).create_new(true).open(path)?;
         let mut encoder = zstd::stream::write::Encoder::new(BufWriter::with_capacity(256 * 1024, file), LEVEL)?;
         encoder.include_checksum(true)?;
@@ -44,12 +42,12 @@ impl Writer {
     }
 
     /// Writes the first record.
-    pub(super) fn header(&mut self, header: &Header) -> io::Result<()> {
+    pub(crate) fn header(&mut self, header: &Header) -> io::Result<()> {
         codec::append_json(&mut self.batch, header)
     }
 
     /// Appends one event.
-    pub(super) fn append(&mut self, event: &Event) -> io::Result<()> {
+    pub(crate) fn append(&mut self, event: &Event) -> io::Result<()> {
         codec::append_event(&mut self.batch, event)?;
         self.written += 1;
         if self.batch.len() >= BATCH_BYTES {
@@ -59,7 +57,7 @@ impl Writer {
     }
 
     /// Returns the number of events appended.
-    pub(super) const fn written(&self) -> usize {
+    pub(crate) const fn written(&self) -> usize {
         self.written
     }
 
@@ -71,13 +69,13 @@ impl Writer {
     }
 
     /// Makes all appended events visible to readers of the file.
-    pub(super) fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.write_batch()?;
         self.encoder.flush()
     }
 
     /// Writes the closing record, ends the frame and makes the file durable.
-    pub(super) fn finish(mut self) -> io::Result<()> {
+    pub(crate) fn finish(mut self) -> io::Result<()> {
         self.write_batch()?;
         let body = codec::closing_body(self.written as u64, self.digest.digest());
         codec::append_record(&mut self.batch, codec::CLOSING, |out| out.write_all(&body))?;

@@ -19,11 +19,13 @@ use std::{
 use tokio::sync::watch;
 
 use super::{
-    event::{Event, HarnessEvent, HarnessKind, Header},
     reader::{HistoryError, RecordedHistory},
     writer::Writer,
 };
-use crate::base::lock;
+use crate::{
+    base::lock,
+    history::{Event, HarnessEvent, HarnessKind, Header},
+};
 
 /// Maximum delay before an event can be read from the file.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
