@@ -22,3 +22,18 @@ pub(crate) fn cells(restart: &RestartBreakdown) -> [String; 5] {
         restart.application_ms.map_or_else(|| "–".to_owned(), seconds),
     ]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_in_seconds_and_an_unknown_one_is_a_dash() {
+        let restart = RestartBreakdown {
+            back_off_ms: 590.0,
+            readiness_ms: 300.0,
+            ..RestartBreakdown::default()
+        };
+        assert_eq!(cells(&restart), ["0.00 s", "0.59 s", "0.00 s", "0.30 s", "–"]);
+    }
+}
