@@ -306,7 +306,7 @@ fn is_non_empty(dir: &Path) -> bool {
 /// Returns the exit code and run.json of the run in `dir`, if it ran to completion and was analyzed.
 fn ended(dir: &Path) -> Option<(Exit, String)> {
     let run_json = std::fs::read_to_string(dir.join("run.json")).ok()?;
-    let result: firedrill_report::RunResult = serde_json::from_str(&run_json).ok()?;
+    let result: firedrill_analysis::verdict::RunResult = serde_json::from_str(&run_json).ok()?;
     Some((result.completed()?, run_json))
 }
 
@@ -434,7 +434,7 @@ async fn run_all(
         (Some(Ok(card)), _) if args.format == Format::Json => summary["scorecard"] = serde_json::json!(card),
         (Some(Ok(card)), Some(dir)) => out(&format!(
             "\n{}\n{}\n",
-            card.table(),
+            firedrill_report::scorecard_table(&card),
             dir.join(catalogue::HTML_FILE).display()
         )),
         (_, Some(_)) => note(&batch::table(&done, exit)),

@@ -15,8 +15,11 @@ use firedrill_analysis::{
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 
 use crate::{
-    headline::{answers, full_recovery, verdict_word},
     render_error::RenderError,
+    text::{
+        errors,
+        headline::{answers, full_recovery, verdict_word},
+    },
     timeline::{PALETTE, Timeline},
 };
 
@@ -28,28 +31,27 @@ const SCRIPT: &str = concat!(include_str!("charts.js"), include_str!("page.js"))
 pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
     let mut environment = Environment::new();
     environment.set_auto_escape_callback(|_| AutoEscape::Html);
-    let plan = analysis.history.plan();
     let page = environment.template_from_str(TEMPLATE)?.render(context! {
-        title => plan.scenario.as_str(),
-        description => plan.description.as_str(),
-        verdict => analysis.verdict().as_str(),
+        title => analysis.scenario.as_str(),
+        description => analysis.description.as_str(),
+        verdict => analysis.verdict.as_str(),
         verdict_word => verdict_word(analysis),
         exit => analysis.exit().code(),
         exit_description => analysis.exit().description(),
         answers => Value::from(Serde(answers(analysis))),
         full_recovery => Value::from(Serde(full_recovery(analysis))),
         reasons => Value::from(Serde(&analysis.reason_texts())),
-        warnings => Value::from_iter(analysis.warnings()),
+        warnings => Value::from(Serde(&analysis.warnings)),
         window => Value::from_safe_string(violating_window(analysis).unwrap_or_default()),
-        errors => Value::from(Serde(crate::errors::lines(analysis))),
+        errors => Value::from(Serde(errors::lines(analysis))),
         sections => Value::from(Serde(tables::sections(analysis))),
         load => Value::from(Serde(analysis.load.cells())),
-        seed => plan.seed,
-        backend => plan.backend.as_str(),
-        started => analysis.history.header.started.as_str(),
-        trace_id => format!("{:032x}", analysis.history.trace_ids.trace),
-        versions => Value::from(Serde(&analysis.history.header.versions)),
-        reproduce => analysis.reproduce(),
+        seed => analysis.seed,
+        backend => analysis.backend.as_str(),
+        started => analysis.started.as_str(),
+        trace_id => analysis.trace_id.as_str(),
+        versions => Value::from(Serde(&analysis.versions)),
+        reproduce => analysis.reproduce.as_str(),
         style => Value::from_safe_string(format!("{PALETTE}{STYLE}")),
         script => Value::from_safe_string(SCRIPT.to_owned()),
         data => Value::from_safe_string(chart_data(analysis)?),

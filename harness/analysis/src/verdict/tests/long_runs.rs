@@ -12,6 +12,8 @@ use crate::{
 };
 
 const LENGTH_MS: u64 = 300_000;
+/// Values are rounded to thousandths.
+const ROUNDING: f64 = 0.001;
 
 fn without_sessions(events: &mut Vec<Event>) {
     events.retain(|event| match event {
@@ -80,7 +82,8 @@ fn assert_agrees(folded: Measurement, whole: Measurement, slack: f64, what: &str
         return assert_eq!(folded, whole, "{what}");
     };
     assert!(
-        (low..=high).contains(&whole_value) && (whole_low..=whole_high).contains(&value),
+        (low - ROUNDING..=high + ROUNDING).contains(&whole_value)
+            && (whole_low - ROUNDING..=whole_high + ROUNDING).contains(&value),
         "{message}"
     );
     assert!(
@@ -203,7 +206,7 @@ fn outage_of_a_closed_segment_is_excused_by_an_overloaded_host() {
     events.sort_by_key(Event::at);
     let (analysis, has_replayed) = assert_same_as_waiting(&header, &events, "overload");
     assert!(has_replayed);
-    assert_eq!(analysis.verdict(), Verdict::Unknown);
+    assert_eq!(analysis.verdict, Verdict::Unknown);
 }
 
 fn first_read(events: &mut [Event]) -> &mut ReadBack {
@@ -240,10 +243,7 @@ fn regular_writes_leave_only_a_digest() {
         set_position(it, None);
     });
     let (folded, whole) = both(&header, &events);
-    assert_eq!(
-        (&folded.findings, folded.data_loss()),
-        (&whole.findings, whole.data_loss())
-    );
+    assert_eq!((&folded.findings, folded.writes), (&whole.findings, whole.writes));
     let totals = folded.history.systems["main"].totals;
     assert!(totals.digested > totals.acknowledged / 2, "{totals:?}");
 }
