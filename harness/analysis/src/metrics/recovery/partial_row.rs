@@ -83,7 +83,7 @@ impl PartialRow {
         if episode.effective != self.effective || episode.effective >= episode.segment_start {
             (self.goodput, self.amplification) = Default::default();
         } else {
-            self.extend_times(&mut row, has_heal);
+            self.extend_times(&mut row, has_heal, outages.1 > 0);
             self.extend_amounts(&mut row, segment, episode, (outages.1 > 0, unseen));
             outages = (outages.0 + self.outages.0, outages.1 + self.outages.1);
             is_resolved &= self.row.relapses != Measurement::Unresolved;
@@ -132,8 +132,15 @@ impl PartialRow {
     }
 
     /// Extends the times of the `next` segment by those of the earlier ones. If it `has_heal`, the times after the heal begin anew.
-    fn extend_times(&self, next: &mut Row, has_heal: bool) {
+    fn extend_times(&self, next: &mut Row, has_heal: bool, has_outage: bool) {
         let earlier = &self.row;
+        // Without an outage, a time is zero with the longest pause between operations as its bound. That says nothing about
+        // the end of an earlier outage.
+        let recovered =
+            |earlier: Measurement, next: Measurement| match self.outages.1 > 0 && !has_outage && next.rank() <= 0.0 {
+                true => earlier,
+                false => next.longer(earlier),
+            };
         if earlier.time_to_impact_ms != Measurement::None {
             next.time_to_impact_ms = earlier.time_to_impact_ms;
         }
@@ -142,7 +149,7 @@ impl PartialRow {
             first if first.rank() > 0.0 => first,
             zero => zero.longer(next.time_to_first_success_ms),
         };
-        next.time_to_recover_ms = next.time_to_recover_ms.longer(earlier.time_to_recover_ms);
+        next.time_to_recover_ms = recovered(earlier.time_to_recover_ms, next.time_to_recover_ms);
         for (ratio, time) in &mut next.time_to_recover_at_ms {
             *time = time.longer(earlier.time_to_recover_at_ms[ratio]);
         }
@@ -150,9 +157,10 @@ impl PartialRow {
             next.time_to_first_success_after_heal_ms = next
                 .time_to_first_success_after_heal_ms
                 .longer(earlier.time_to_first_success_after_heal_ms);
-            next.time_to_recover_after_heal_ms = next
-                .time_to_recover_after_heal_ms
-                .longer(earlier.time_to_recover_after_heal_ms);
+            next.time_to_recover_after_heal_ms = recovered(
+                earlier.time_to_recover_after_heal_ms,
+                next.time_to_recover_after_heal_ms,
+            );
             next.drained_after_heal_ms = next.drained_after_heal_ms.longer(earlier.drained_after_heal_ms);
         }
         if next.time_to_impact_ms != Measurement::None {
