@@ -132,6 +132,8 @@ pub struct ReadBackSummary {
 /// A snapshot of a workload's statistics.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Progress {
+    /// How far the analysis is behind the run. The operations that ended in that time are missing.
+    pub age: std::time::Duration,
     /// The nodes that serve requests; empty if the client does not balance load over nodes.
     pub nodes_serving: BTreeSet<String>,
     /// Statistics for each class that has had traffic.

@@ -123,6 +123,7 @@ impl WorkloadStats {
             )
         });
         Progress {
+            age: now.since(snapshot.at),
             lag_p99_ms: load.lag_p99_ms,
             classes: classes.collect(),
             ..Progress::default()

@@ -579,8 +579,10 @@ impl HistoryBuilder {
             let quiet = feed
                 .activity
                 .quiet_times(&self.history.changes, stable_for, self.known_until);
-            // The checks of a placement map follow the progress of each move.
-            for period in quiet.into_iter().filter(|_| !feed.has_placement) {
+            // The checks of a placement map and the metrics of an admin operation follow the progress of each replica.
+            let follows_progress =
+                feed.has_placement || self.history.migrations.iter().any(|it| it.system == system.name);
+            for period in quiet.into_iter().filter(|_| !follows_progress) {
                 feed.observed -= system.drop_samples(period, feed.observed);
             }
         }

@@ -95,10 +95,13 @@ pub(super) async fn wait_until_healthy(
     let mut since: Option<Nanos> = None;
     let fail_at = began.plus(health.timeout.get()).min(deadline);
     loop {
-        let unmet = steady::unmet(&[(String::new(), stats.progress())], &health.require);
+        let progress = stats.progress();
+        // An old snapshot may show the time before the step.
+        let is_current = progress.age <= steady::WINDOW / 2;
+        let unmet = steady::unmet(&[(String::new(), progress)], &health.require);
         let now = clock.now();
         since = unmet.is_empty().then(|| since.unwrap_or(now));
-        if since.is_some_and(|since| now.since(since) >= health.lasts.get()) {
+        if is_current && since.is_some_and(|since| now.since(since) >= health.lasts.get()) {
             return Ok(());
         }
         if now >= fail_at {
@@ -142,6 +145,20 @@ mod tests {
             let error = gate(&yaml).check().unwrap_err().to_string();
             assert!(error.contains(expected), "{yaml}: {error}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn snapshot_from_before_the_gate_does_not_pass_it() {
+        let clock = RunClock::start_virtual();
+        let stats = WorkloadStats::for_test(clock);
+        stats.record_outcome(Class::Send, Outcome::Ok);
+        let health = gate("{ health: { require: [\"send.success >= 50%\"], for: 100ms, timeout: 3s } }");
+        let deadline = clock.now().plus(Duration::from_secs(60));
+        assert!(
+            wait_until_healthy(health.health().unwrap(), &stats, clock, deadline)
+                .await
+                .is_err()
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -53,6 +53,11 @@ pub(super) struct PartialRow {
     /// These two go on beyond the heal, because the whole run and a flap can get a later heal.
     goodput: Mean,
     amplification: Mean,
+    /// Whether the affected shards have stopped serving at any time.
+    is_interrupted: bool,
+    /// The longest gap of a shard, and the longest starvation of a series.
+    gap: Measurement,
+    starvation: Measurement,
     /// The first success after the heal, which counts if any segment has an impact.
     after_heal: Measurement,
     /// Emptied when the episode has ended.
@@ -60,13 +65,13 @@ pub(super) struct PartialRow {
 }
 
 impl PartialRow {
-    /// Adds the part of `episode` that lies in the next segment. `worst_gap` is that part's.
+    /// Adds the part of `episode` that lies in the next segment. `gap` is the longest gap of a shard in that part.
     pub(super) fn add(
         &mut self,
         segment: &RowBuilder<'_>,
         episode: &Episode,
         steady: Option<SteadyRate>,
-        worst_gap: Measurement,
+        gap: Measurement,
     ) {
         let (mut row, mut outages, unseen) = (
             segment.row(episode),
@@ -76,17 +81,30 @@ impl PartialRow {
         let mut is_resolved = segment.resolved(episode);
         let has_heal = episode.healed.is_none_or(|at| at >= episode.segment_start);
         let is_over = episode.superseded(episode.horizon) || episode.horizon >= segment.history.load_end();
-        if has_heal && (!is_over || episode.effective < episode.segment_start) {
+        let has_other_parts = !is_over || episode.effective < episode.segment_start;
+        let is_interrupted = has_other_parts && segment.is_interrupted(episode);
+        if has_heal && has_other_parts {
             self.after_heal = segment.first_success_after_heal(episode, true);
         }
         // The whole run counts from the first fault, so that fault starts it again.
         if episode.effective != self.effective || episode.effective >= episode.segment_start {
-            (self.goodput, self.amplification) = Default::default();
+            (self.goodput, self.amplification, self.is_interrupted) = Default::default();
         } else {
+            // Only the first interruption counts, because no fault is active at the end of a segment.
+            let first = self.row.time_to_first_success_ms;
+            row.time_to_first_success_ms = match self.is_interrupted || (first.rank() > 0.0 && !is_interrupted) {
+                true => first,
+                false => first.longer(row.time_to_first_success_ms),
+            };
             self.extend_times(&mut row, has_heal, outages.1 > 0);
             self.extend_amounts(&mut row, segment, episode, (outages.1 > 0, unseen));
             outages = (outages.0 + self.outages.0, outages.1 + self.outages.1);
-            is_resolved &= self.row.relapses != Measurement::Unresolved;
+            // Whether there are enough operations depends on their average rate over the whole episode.
+            let was_resolved = self.row.relapses != Measurement::Unresolved;
+            if is_resolved != was_resolved {
+                segment.system.miss_forgotten_events();
+            }
+            is_resolved &= was_resolved;
         }
         let [least, most] = [outages.0, outages.1].map(|it| count(it.saturating_sub(1)));
         row.relapses = if is_resolved {
@@ -95,10 +113,11 @@ impl PartialRow {
             Measurement::Unresolved
         };
         // A shard has no gap to measure in a segment in which it got no traffic.
-        let gaps = [self.row.worst_gap_ms, worst_gap]
-            .into_iter()
-            .filter(|it| it.value().is_some());
-        row.worst_gap_ms = gaps.reduce(Measurement::longer).unwrap_or(worst_gap);
+        let gaps = [self.gap, gap].into_iter().filter(|it| it.value().is_some());
+        self.gap = gaps.reduce(Measurement::longer).unwrap_or(gap);
+        self.starvation = self.starvation.longer(segment.series.longest(episode));
+        self.is_interrupted |= is_interrupted;
+        row.worst_gap_ms = self.gap.longer(self.starvation);
         self.waits.add(episode, &segment.index, segment.harness_lag);
         row.client_gap_ms = self.waits.distribution();
 
@@ -144,11 +163,6 @@ impl PartialRow {
         if earlier.time_to_impact_ms != Measurement::None {
             next.time_to_impact_ms = earlier.time_to_impact_ms;
         }
-        // Only the first interruption counts, because no fault is active at the end of a segment.
-        next.time_to_first_success_ms = match earlier.time_to_first_success_ms {
-            first if first.rank() > 0.0 => first,
-            zero => zero.longer(next.time_to_first_success_ms),
-        };
         next.time_to_recover_ms = recovered(earlier.time_to_recover_ms, next.time_to_recover_ms);
         for (ratio, time) in &mut next.time_to_recover_at_ms {
             *time = time.longer(earlier.time_to_recover_at_ms[ratio]);

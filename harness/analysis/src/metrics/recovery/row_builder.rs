@@ -240,6 +240,13 @@ impl RowBuilder<'_> {
         )
     }
 
+    /// Returns whether the affected shards stopped serving, as opposed to a single series.
+    pub(crate) fn is_interrupted(&self, episode: &Episode) -> bool {
+        let slices = self.slices(Blame::Harness, episode, self.outages.as_deref().unwrap_or_default());
+        let impact = self.impact(episode, Some(&slices), true);
+        self.first_ok(Blame::Harness, episode, &slices, &impact).rank() > 0.0
+    }
+
     /// Returns the second dip of an episode that had recovered before this segment.
     pub(crate) fn dip_throughout(&self, episode: &Episode) -> Measurement {
         let window = WINDOW.min(self.history.stable_for());

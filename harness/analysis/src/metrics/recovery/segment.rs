@@ -205,9 +205,8 @@ impl Findings {
             self.steady = steady.and_then(|it| SteadyRate::of(&segment.index, segment.baseline, it));
         }
         for episode in episodes {
-            let worst_gap = gaps.worst(episode).longer(segment.series.longest(episode));
             let row = self.rows.entry(episode.fault.clone()).or_default();
-            row.add(segment, episode, self.steady, worst_gap);
+            row.add(segment, episode, self.steady, gaps.worst(episode));
             if episode.superseded(episode.horizon) {
                 self.ended.push(episode.fault.clone());
             }
@@ -298,6 +297,17 @@ fn last_calm_time(segment: &RowBuilder<'_>, whole_outages: &[(Outage, Option<Nan
         .from_segment(end);
     let gap_ms = Gaps::new(samples, segment.totals).worst(&just_after).value()?;
     let is_served = Duration::from_secs_f64(gap_ms / 1e3) < margin / 4;
+    // Without a probe, the gaps of a shard count only in a segment in which it has operations.
+    let has_all_shards = |from: Nanos| {
+        let near = &samples[segment.index.count_before(from)..segment.index.count_before(from.plus(margin))];
+        near.iter().any(|it| it.probe)
+            || segment
+                .totals
+                .shards
+                .iter()
+                .all(|shard| near.iter().any(|it| it.shard == shard.name))
+    };
+    let is_served = is_served && has_all_shards(end.minus(margin)) && has_all_shards(end);
     let is_after_steady = history.phases.start(Phase::Disturb).is_some_and(|at| at < end);
     (end > from.plus(margin) && is_after_steady && is_dense && is_served).then_some(end)
 }

@@ -391,6 +391,103 @@ fn statuses_of_quiet_times_are_dropped_and_late_changes_are_measured() {
 }
 
 #[test]
+fn statuses_are_kept_from_the_first_admin_operation_on() {
+    let (header, mut events) = writes();
+    let statuses = (0..LENGTH_MS)
+        .step_by(200)
+        .map(|ms| build::observed(ms, "n9", Some(build::status(|it| it.applied = it.commit))));
+    events.retain(|event| !matches!(event, Event::Observed(_)));
+    events.extend(statuses.map(Event::Observed));
+    let change = build::entered("copy", build::progress(0, 0, 0));
+    events.push(Event::Migration(build::migration("9-exec", None, 6000, 0, change)));
+    events.sort_by_key(Event::at);
+    let (folded, whole) = both(&header, &events);
+    let [kept, all] = [folded, whole].map(|it| it.history.systems["main"].observed.len());
+    assert_eq!(kept, all);
+}
+
+/// Asserts that the rows are those of the whole run after `edit` has changed each attempt. The only fault is harmless, hits
+/// `shard:0` from 5 s to 6 s, and has no probe.
+#[track_caller]
+fn assert_same_rows_after(edit: impl FnMut(&mut Operation)) {
+    let script = Script {
+        outages: vec![OutageSpec::ms(5000, 6000, Effect::Slow(1.0))],
+        gap: Duration::from_millis(10),
+        zones: false,
+        load_end: at(LENGTH_MS),
+        ..Script::default()
+    };
+    let mut events = script.events();
+    without_sessions(&mut events);
+    events.retain_mut(|event| match event {
+        Event::Op(it) => {
+            (it.shard, it.subject) = ("shard:0".to_owned(), Subject::Nothing);
+            !it.probe
+        }
+        Event::Fault(it) => {
+            it.shards = vec!["shard:0".to_owned()];
+            true
+        }
+        other => !matches!(other, Event::Read(_)),
+    });
+    operations_between(&mut events, 0, LENGTH_MS).for_each(edit);
+    events.sort_by_key(Event::at);
+    let whole = fed(&script.header(), &events, HistoryBuilder::holding).conclude(None);
+    assert_same_rows(
+        &crate::verdict::analyze_events(script.header(), events, None),
+        &whole,
+        "edited",
+    );
+}
+
+fn is_between(operation: &Operation, from_s: u64, to_s: u64) -> bool {
+    (at(from_s * 1000)..at(to_s * 1000)).contains(&operation.intended)
+}
+
+#[test]
+fn late_outage_is_the_first_interruption_if_only_another_shard_starved_before() {
+    assert_same_rows_after(|it| {
+        let is_elsewhere = it.id % 2 == 0;
+        if is_elsewhere {
+            "shard:1".clone_into(&mut it.shard);
+        }
+        if is_between(it, 5, 6) && is_elsewhere || is_between(it, 100, 102) && !is_elsewhere {
+            it.outcome = Outcome::Failed;
+        }
+    });
+}
+
+#[test]
+fn sparse_shard_keeps_its_gaps() {
+    assert_same_rows_after(|it| {
+        if it.id % 9000 == 1000 {
+            "shard:1".clone_into(&mut it.shard);
+        }
+    });
+}
+
+#[test]
+fn starvation_counts_after_the_traffic_has_left_the_shard_of_the_fault() {
+    assert_same_rows_after(|it| {
+        if it.intended > at(20_000) {
+            it.shard = format!("shard:{}", 1 + it.id % 2);
+        }
+        if is_between(it, 150, 155) && it.id % 2 == 0 {
+            it.outcome = Outcome::Failed;
+        }
+    });
+}
+
+#[test]
+fn traffic_that_becomes_sparse_leaves_the_episode_resolved() {
+    assert_same_rows_after(|it| {
+        if it.intended > at(120_000) && it.id % 200 != 0 {
+            it.class = Class::Request;
+        }
+    });
+}
+
+#[test]
 fn lost_delivery_does_not_stop_the_watermark() {
     let (header, mut events) = long_run(0);
     events.retain(|event| match event {
