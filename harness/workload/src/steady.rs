@@ -243,6 +243,7 @@ mod tests {
             let mut progress = progress(Some(1.0), Some(3.0));
             let deliver = ClassProgress {
                 p99_ms: Some(ms),
+                steady_p99_ms: Some(ms),
                 ..ClassProgress::default()
             };
             progress.classes.insert(Class::Deliver, deliver);

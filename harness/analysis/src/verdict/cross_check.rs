@@ -14,6 +14,8 @@ use crate::{
 
 /// A node may serve this long before the harness notices that it has started or resumed.
 const NOTICE_DELAY: Duration = Duration::from_millis(500);
+/// A cut must be confirmed for this long to show whether clients bypass it.
+const CONFIRMED_MIN: Duration = Duration::from_millis(250);
 /// Fewer acknowledged writes than this do not show that a disk is unused.
 const WRITES_MIN: usize = 5;
 /// No record of a write is smaller than the item's id.
@@ -23,6 +25,8 @@ const RECORD_BYTES_MIN: u64 = 8;
 struct Silence {
     why: Unreachable,
     during: Range<Nanos>,
+    /// Whether the fault was confirmed only as it ended. `during` is then its second half, in which an answer is suspect.
+    is_confirmed_late: bool,
 }
 
 /// When the nodes of one system cannot have answered.
@@ -121,6 +125,14 @@ fn impossible_answers(system: &SystemView, silences: &Silences, answers: &[Answe
         }
     }
     let describe = |(node, (count, (_, first))): (&str, (usize, (Nanos, &Silence)))| {
+        if first.is_confirmed_late {
+            return format!(
+                "{count} requests succeeded at {node} of {} late in a cut that was confirmed only just before its heal at {}; \
+                 the client may bypass the address that it was given, so lengthen the fault",
+                system.name,
+                timestamp(first.during.end)
+            );
+        }
         let state = match first.why {
             Unreachable::Dead => "dead",
             Unreachable::Frozen => "frozen",
@@ -158,9 +170,13 @@ fn silences(history: &History, system: &SystemView) -> BTreeMap<String, Vec<Sile
         next.map(|it| it.at.minus(NOTICE_DELAY))
     };
     let mut all: BTreeMap<String, Vec<Silence>> = BTreeMap::new();
-    let mut add = |node: &str, why, from: Nanos, ends: &mut dyn Iterator<Item = Nanos>| {
+    let mut add = |node: &str, why, (from, is_confirmed_late): (Nanos, bool), ends: &mut dyn Iterator<Item = Nanos>| {
         let during = from..ends.fold(history.tear_down(), Nanos::min);
-        all.entry(node.to_owned()).or_default().push(Silence { why, during });
+        all.entry(node.to_owned()).or_default().push(Silence {
+            why,
+            during,
+            is_confirmed_late,
+        });
     };
     // A supervisor may replace a node that exits by itself long before the harness notices.
     let (exits, pod_restarts) = (system.processes.iter(), Vec::from_iter(system.events::<PodRestart>()));
@@ -175,14 +191,24 @@ fn silences(history: &History, system: &SystemView) -> BTreeMap<String, Vec<Sile
             .filter_map(|it| it.heal_requested)
             .chain(pods.map(|it| it.released));
         let mut ends = ends.chain(next_run(&exit.node, exit.at));
-        add(&exit.node, Unreachable::Dead, exit.at, &mut ends);
+        add(&exit.node, Unreachable::Dead, (exit.at, false), &mut ends);
     }
     for it in system.events::<NodeUnreachable>() {
         let fault = history.faults_of(&system.name).find(|fault| fault.id == it.fault);
         let heal = fault.and_then(|fault| fault.heal_requested);
         let resumed = next_run(&it.node, it.at).filter(|_| it.why != Unreachable::CutOff);
         let mut ends = [heal, resumed, Some(it.expires)].into_iter().flatten();
-        add(&it.node, it.why, it.at, &mut ends);
+        // On a busy host, the probes that confirm a cut can take as long as the cut lasts.
+        let late = fault
+            .and_then(|fault| fault.effective)
+            .zip(heal)
+            .filter(|(effective, heal)| {
+                it.why == Unreachable::CutOff
+                    && it.at.since(*effective) > CONFIRMED_MIN
+                    && heal.since(it.at) < CONFIRMED_MIN
+            });
+        let middle = late.map(|(effective, heal)| Nanos(effective.0.midpoint(heal.0)));
+        add(&it.node, it.why, (middle.unwrap_or(it.at), late.is_some()), &mut ends);
     }
     all
 }
