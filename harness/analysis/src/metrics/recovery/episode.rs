@@ -48,7 +48,7 @@ pub struct Episode {
 
 impl Episode {
     /// Returns the part of the episode that lies in the segment from `start` on.
-    pub(crate) fn from_segment(mut self, start: Nanos) -> Self {
+    pub(crate) fn in_segment(mut self, start: Nanos) -> Self {
         (self.segment_start, self.watched_from) = (start, self.watched_from.max(start));
         self
     }

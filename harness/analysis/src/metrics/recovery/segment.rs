@@ -114,7 +114,7 @@ impl Segment {
             let open = episodes_until(history, system, end, |id| {
                 self.earlier.ended.binary_search_by(|it| it.as_str().cmp(id)).is_err()
             });
-            Vec::from_iter(open.into_iter().map(|it| it.from_segment(from)))
+            Vec::from_iter(open.into_iter().map(|it| it.in_segment(from)))
         };
         let mut episodes = episodes_until(END);
         let faults = history.faults_affecting(system).filter(|it| it.effective.is_some());
@@ -294,7 +294,7 @@ fn last_calm_time(segment: &RowBuilder<'_>, whole_outages: &[(Outage, Option<Nan
         .all(|at| count_between(samples, *at, at.plus(stable_for)) >= OPERATIONS_MIN);
     let just_after = episodes_until(history, segment.system, end.plus(margin / 2), |_| false)
         .pop()?
-        .from_segment(end);
+        .in_segment(end);
     let gap_ms = Gaps::new(samples, segment.totals).worst(&just_after).value()?;
     let is_served = Duration::from_secs_f64(gap_ms / 1e3) < margin / 4;
     // Without a probe, the gaps of a shard count only in a segment in which it has operations.

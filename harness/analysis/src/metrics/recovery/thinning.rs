@@ -382,9 +382,8 @@ impl Thinner {
         self.latest[client.slot] = *sample;
         let is_slower = |it: &StoredSample| sample.latency() > it.latency();
         if !sample.probe && client.slowest.as_ref().is_none_or(is_slower) {
-            if client.slowest.replace(*sample).is_none() {
-                self.users.insert(sample.session);
-            }
+            let is_first = client.slowest.replace(*sample).is_none();
+            self.users.extend(is_first.then_some(sample.session));
         }
         shard.add(sample, is_kept, &mut self.kept);
     }

@@ -268,7 +268,7 @@ fn regular_writes_leave_only_a_digest() {
 fn any_defect_of_a_forgotten_write_is_found() {
     type Edit = fn(&mut Vec<Event>);
     let defects: [(&str, Edit); 11] = [
-        ("lost-acked", |events| drop(first_read(events).items.remove(OLD))),
+        ("lost-acked", |events| _ = first_read(events).items.remove(OLD)),
         ("corrupted", |events| first_read(events).items[OLD].hash ^= 1),
         ("misattributed", |events| first_read(events).items[OLD].author += 1),
         ("sender-reorder", |events| {
@@ -312,7 +312,8 @@ fn any_defect_of_a_forgotten_write_is_found() {
                 .iter_mut()
                 .zip(positions)
                 .for_each(|(it, position)| it.position = position);
-            for entry in items.to_vec() {
+            let moved = items.to_vec();
+            for entry in &moved {
                 edit_write(events, entry.item, |it| set_position(it, Some(entry.position)));
             }
         }),
