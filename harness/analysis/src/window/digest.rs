@@ -5,7 +5,7 @@
 //! same time. What remains is the range of their ids, and the sum of a hash of each write's id, log, author, body and position.
 //!
 //! The entries of the final reads that have those ids are summed in the same way. If the sums are equal, each forgotten write is
-//! stored once, unchanged and in order, so no checker could find fault with it. Otherwise the history is read again without
+//! stored once, unchanged and in order, so it violates no check. Otherwise the history is read again without
 //! forgetting, and the checkers find the counterexample.
 //!
 //! For example, of 60 million writes with a failover after the first million, the checkers see those near the failover and those
@@ -122,7 +122,7 @@ pub(super) struct WriteDigest {
     forgotten: Vec<Forgotten>,
     written: Sum,
     read: Sum,
-    /// Whether a read had something that the sums cannot vouch for.
+    /// Whether a read may have a defect that equal sums do not rule out, such as a wrong order.
     has_doubt: bool,
     /// The logs that have been read.
     logs_read: IdSet,

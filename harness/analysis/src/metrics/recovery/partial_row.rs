@@ -50,7 +50,8 @@ pub(super) struct PartialRow {
     outages: (usize, usize),
     /// The part of the downtime's upper limit that lies outside the outages.
     unseen: Duration,
-    /// These two go on beyond the heal, because the whole run and a flap can get a later heal.
+    /// The means from the effect to the end of the last segment. They include the time after the heal, because the whole run
+    /// and a flap can get a later heal.
     goodput: Mean,
     amplification: Mean,
     /// Whether the affected shards have stopped serving at any time.
@@ -86,7 +87,7 @@ impl PartialRow {
         if has_heal && has_other_parts {
             self.after_heal = segment.first_success_after_heal(episode, true);
         }
-        // The whole run counts from the first fault, so that fault starts it again.
+        // The run's row counts from the first fault, so the earlier values are discarded when that fault comes.
         if episode.effective != self.effective || episode.effective >= episode.segment_start {
             (self.goodput, self.amplification, self.is_interrupted) = Default::default();
         } else {
@@ -150,7 +151,10 @@ impl PartialRow {
         (self.effective, self.horizon) = (episode.effective, episode.horizon);
     }
 
-    /// Extends the times of the `next` segment by those of the earlier ones. If it `has_heal`, the times after the heal begin anew.
+    /// Merges the recovery times of the earlier segments into `next`, the row of the new segment.
+    ///
+    /// If the new segment contains the heal (`has_heal`), the times after the heal come from the new segment only. For example,
+    /// when a second fault is healed, the run's `time_to_recover_after_heal` counts from the second heal.
     fn extend_times(&self, next: &mut Row, has_heal: bool, has_outage: bool) {
         let earlier = &self.row;
         // Without an outage, a time is zero with the longest pause between operations as its bound. That says nothing about
@@ -182,8 +186,8 @@ impl PartialRow {
         }
     }
 
-    /// Adds the amounts of the earlier segments to those of the `next`. The `unseen` downtime of the `next` is that of the
-    /// whole episode so far.
+    /// Merges the downtime, the lost user-seconds and the second dip of the earlier segments into `next`, the row of the new
+    /// segment. `unseen` is the possible downtime outside outages, for the whole episode so far.
     fn extend_amounts(
         &self,
         next: &mut Row,

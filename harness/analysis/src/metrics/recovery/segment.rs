@@ -37,7 +37,8 @@ use crate::{
 pub const THRESHOLDS: &[(&str, f64)] = &[("99%", 0.99), ("99.9%", 0.999), ("99.999%", 0.99999)];
 const END: Nanos = Nanos(u64::MAX);
 
-/// Returns how long it must be calm on each side of the end of a segment. The next segment keeps the samples of that long.
+/// Returns how long it must be calm on each side of the end of a segment. The samples in the margin before the
+/// end are kept for the next segment.
 pub(super) fn margin(history: &History) -> Duration {
     2 * history.stable_for().max(WINDOW) + REACTION
 }
