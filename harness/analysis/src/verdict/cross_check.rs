@@ -14,7 +14,7 @@ use crate::{
 
 /// A node may serve this long before the harness notices that it has started or resumed.
 const NOTICE_DELAY: Duration = Duration::from_millis(500);
-/// A cut must be confirmed for this long to show whether clients bypass it.
+/// A fault must be confirmed for this long to show whether it stopped the answers.
 const CONFIRMED_MIN: Duration = Duration::from_millis(250);
 /// Fewer acknowledged writes than this do not show that a disk is unused.
 const WRITES_MIN: usize = 5;
@@ -127,8 +127,8 @@ fn impossible_answers(system: &SystemView, silences: &Silences, answers: &[Answe
     let describe = |(node, (count, (_, first))): (&str, (usize, (Nanos, &Silence)))| {
         if first.is_confirmed_late {
             return format!(
-                "{count} requests succeeded at {node} of {} late in a cut that was confirmed only just before its heal at {}; \
-                 the client may bypass the address that it was given, so lengthen the fault",
+                "{count} requests succeeded at {node} of {} late in a fault that was confirmed only just before its heal at {}; \
+                 the fault may have missed its target, so lengthen the fault",
                 system.name,
                 timestamp(first.during.end)
             );
@@ -198,15 +198,11 @@ fn silences(history: &History, system: &SystemView) -> BTreeMap<String, Vec<Sile
         let heal = fault.and_then(|fault| fault.heal_requested);
         let resumed = next_run(&it.node, it.at).filter(|_| it.why != Unreachable::CutOff);
         let mut ends = [heal, resumed, Some(it.expires)].into_iter().flatten();
-        // On a busy host, the probes that confirm a cut can take as long as the cut lasts.
+        // On a busy host, confirming a fault can take as long as the fault lasts.
         let late = fault
             .and_then(|fault| fault.effective)
             .zip(heal)
-            .filter(|(effective, heal)| {
-                it.why == Unreachable::CutOff
-                    && it.at.since(*effective) > CONFIRMED_MIN
-                    && heal.since(it.at) < CONFIRMED_MIN
-            });
+            .filter(|(effective, heal)| it.at.since(*effective) > CONFIRMED_MIN && heal.since(it.at) < CONFIRMED_MIN);
         let middle = late.map(|(effective, heal)| Nanos(effective.0.midpoint(heal.0)));
         add(&it.node, it.why, (middle.unwrap_or(it.at), late.is_some()), &mut ends);
     }

@@ -63,12 +63,17 @@ fn answer_from_an_unreachable_node_is_inconclusive() {
 }
 
 #[test]
-fn answer_during_a_cut_that_was_confirmed_only_at_its_heal_is_inconclusive() {
-    let events = [unreachable(Unreachable::CutOff, 7999)];
-    let analysis = run(Some("n1"), &events);
-    assert_eq!(analysis.exits(), [Exit::Inconclusive]);
-    assert_reason(&analysis, "late in a cut that was confirmed only just before its heal");
-    assert_eq!(run(Some("n2"), &events).reason_texts(), [""; 0]);
+fn answer_during_a_fault_that_was_confirmed_only_at_its_heal_is_inconclusive() {
+    for why in [Unreachable::CutOff, Unreachable::Frozen] {
+        let events = [unreachable(why, 7999)];
+        let analysis = run(Some("n1"), &events);
+        assert_eq!(analysis.exits(), [Exit::Inconclusive]);
+        assert_reason(
+            &analysis,
+            "late in a fault that was confirmed only just before its heal",
+        );
+        assert_eq!(run(Some("n2"), &events).reason_texts(), [""; 0]);
+    }
 }
 
 #[test]
@@ -80,7 +85,6 @@ fn node_may_answer_once_its_heal_is_requested_or_it_runs_again() {
         / 1_000_000;
     for events in [
         vec![killed(heal)],
-        vec![unreachable(Unreachable::Frozen, heal)],
         vec![killed(5010), build::process(5400, "n1", 8, ProcessChange::Started)],
     ] {
         assert_eq!(run(Some("n1"), &events).reason_texts(), [""; 0], "{events:?}");
