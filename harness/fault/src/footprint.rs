@@ -25,6 +25,8 @@ pub struct Footprint {
     pub unreachable: Vec<(NodeName, Unreachable)>,
     /// Whether exiting is a correct response of a target node.
     pub may_exit: bool,
+    /// Whether the target nodes are ended without a chance to finish their work.
+    pub ends_nodes_at_once: bool,
     /// Whether the heal starts the affected nodes. The heal of another fault then leaves them down.
     pub restarts_nodes: bool,
     /// Whether the fault ends when the harness dies. Otherwise the undo journal ends the run's nodes.

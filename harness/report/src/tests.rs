@@ -832,7 +832,7 @@ fn series_totals_match_the_history() {
         .sum();
     let systems = analysis.history.systems.values();
     let sends = systems
-        .flat_map(|s| s.writes())
+        .flat_map(firedrill_analysis::checks::testing::writes)
         .filter(|o| o.class == firedrill_core::history::Class::Send);
     assert_eq!(offered, sends.count() as u64);
     let log = output(&analysis, "latency.hlog");

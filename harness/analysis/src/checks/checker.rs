@@ -3,7 +3,10 @@
 use firedrill_core::base::Nanos;
 use serde::{Deserialize, Serialize};
 
-use crate::window::{History, Input, SystemView};
+use crate::{
+    checks::Review,
+    window::{History, Input, SystemView},
+};
 
 /// The verdict of a check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
@@ -142,9 +145,13 @@ pub trait Checker: Sync {
     fn monitor(&self) -> Option<Monitor> {
         None
     }
-    /// Evaluates what needs the finished history of one system, after the monitor. Must not panic on any history, and
-    /// must run in O(n log n) time.
+    /// Evaluates the rare events of one system's finished history, such as its reads and its missing deliveries. It runs after the
+    /// monitor. Must not panic on any history, and must run in O(n log n) time.
     fn evaluate(&self, _history: &History, _system: &SystemView, _tally: &mut CheckAccumulator) {}
+    /// Returns a second pass over the system's operations or arrivals, if the check can judge them only after the end of the run.
+    fn review<'a>(&self, _history: &'a History, _system: &'a SystemView) -> Option<Review<'a>> {
+        None
+    }
     /// Returns when the check runs, and when its violations stand. By default it runs if listed, and they always do.
     fn policy(&self) -> Policy {
         Policy::default()

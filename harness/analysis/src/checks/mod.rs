@@ -23,7 +23,8 @@
 //! is observed. One that failed in every attempt must *not* have. A check with no assertions in a run is reported as
 //! not exercised, with a reason, and never as passed.
 //!
-//! Other crates add checkers with [`register_checker!`].
+//! A checker has no table of the run to search. Its [`Monitor`] observes each operation once, while the events arrive. If it
+//! needs hindsight, its [`Review`] observes each operation once after the end. Other crates add checkers with [`register_checker!`].
 
 mod availability;
 mod checker;
@@ -35,6 +36,7 @@ mod guarantee;
 pub mod linearizable;
 mod ordering;
 mod registry;
+mod review;
 mod runner;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
@@ -49,6 +51,7 @@ pub use durability::{
     lost_acked::{DataLoss, LostAcked, lost_writes},
 };
 pub use registry::{Registered, all, checker_named, registered_names};
+pub use review::Review;
 pub use runner::{Checks, Violated, evaluate};
 
 pub use crate::register_checker;

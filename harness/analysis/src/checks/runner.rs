@@ -1,4 +1,4 @@
-//! Runs checkers: their monitors while the events arrive, and the rest at the end.
+//! Runs checkers: their monitors while the events arrive, and their reviews and the rest at the end.
 
 use firedrill_core::{
     base::Nanos,
@@ -9,6 +9,7 @@ use crate::{
     checks::{
         CheckAccumulator, Checker, Finding, Monitor, checker, guarantee,
         registry::{parts_of, registered_names},
+        review,
     },
     window::{History, HistoryBuilder, Input, SystemView},
 };
@@ -140,9 +141,15 @@ impl Checks {
         let mut findings: Vec<Option<Finding>> = vec![None; self.checkers.len()];
         for system in history.systems.values() {
             let index = self.index_of(system);
-            let tallies = self.systems.swap_remove(index).tallies;
+            let (mut tallies, mut reviews) = (self.systems.swap_remove(index).tallies, Vec::new());
+            for (check, checker) in self.checkers.iter().enumerate() {
+                for part in with_parts(*checker) {
+                    part.evaluate(history, system, &mut tallies[check]);
+                    reviews.extend(part.review(history, system).map(|it| (check, it)));
+                }
+            }
+            review::run(system, reviews, &mut tallies);
             for ((checker, mut tally), all) in self.checkers.iter().zip(tallies).zip(&mut findings) {
-                with_parts(*checker).for_each(|it| it.evaluate(history, system, &mut tally));
                 if let Some((_, text)) = tally.earliest.as_mut().filter(|_| history.systems.len() > 1) {
                     *text = format!("{}: {text}", system.name);
                 }

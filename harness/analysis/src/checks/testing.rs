@@ -2,7 +2,10 @@
 
 use firedrill_core::history::Event;
 
-use crate::checks::{Finding, Verdict};
+use crate::{
+    checks::{Finding, Verdict},
+    window::{Item, SystemView},
+};
 
 /// The check that must catch a mutation, and the mutation.
 pub type Mutation = (&'static str, fn(&mut Vec<Event>));
@@ -48,4 +51,9 @@ pub fn assert_passed<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<&'s
         }
     }
     not_exercised
+}
+
+/// Returns the writes of a finished history, sorted by scheduled time.
+pub fn writes(system: &SystemView) -> impl Iterator<Item = Item<'_>> + Clone {
+    system.second_pass().filter_map(|it| it.write)
 }

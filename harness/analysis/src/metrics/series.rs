@@ -256,8 +256,12 @@ impl Series {
         if lost_writes.is_empty() && lost_deliveries.is_empty() {
             return;
         }
-        let acknowledged = system.items().filter(|item| item.acked.is_some());
-        let due = system.deliveries().filter(Delivery::is_due).map(|it| it.item);
+        let writes = system.second_pass().filter_map(|it| it.write);
+        let acknowledged = writes.clone().filter(|item| item.acked.is_some());
+        let due = writes
+            .flat_map(|item| system.deliveries_of(item))
+            .filter(Delivery::is_due)
+            .map(|it| it.item);
         self.losses.extend(Losses::of("writes", lost_writes, acknowledged));
         self.losses.extend(Losses::of("deliveries", lost_deliveries, due));
     }

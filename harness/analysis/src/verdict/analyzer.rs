@@ -13,7 +13,7 @@ use firedrill_core::{
     history::{Event, FILE_NAME, Header, HistoryError, Reader, Snapshot, read_each},
 };
 
-use super::{cross_check::SuspectAnswers, decide::decide, run_analysis::RunAnalysis};
+use super::{cross_check::Answers, decide::decide, run_analysis::RunAnalysis};
 use crate::{
     checks::{self, Checks, Violated},
     metrics::{MetricsFold, recent::RecentLoad, recovery::Row},
@@ -53,7 +53,7 @@ pub fn analyze_events(header: Header, mut events: Vec<Event>, torn: Option<&str>
 struct Observers {
     checks: Checks,
     metrics: MetricsFold,
-    answers: SuspectAnswers,
+    answers: Answers,
 }
 
 impl Observers {
@@ -112,7 +112,7 @@ impl Analyzer {
             observers: Observers {
                 checks,
                 metrics: MetricsFold::default(),
-                answers: SuspectAnswers::default(),
+                answers: Answers::default(),
             },
             builder,
             header,

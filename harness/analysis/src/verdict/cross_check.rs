@@ -16,6 +16,8 @@ use crate::{
 const NOTICE_DELAY: Duration = Duration::from_millis(500);
 /// A fault must be confirmed for this long to show whether it stopped the answers.
 const CONFIRMED_MIN: Duration = Duration::from_millis(250);
+/// A kill is late if the exit is confirmed this long after its request. The signal is assumed to arrive in half that time.
+const KILL_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Fewer acknowledged writes than this do not show that a disk is unused.
 const WRITES_MIN: usize = 5;
 /// No record of a write is smaller than the item's id.
@@ -73,9 +75,10 @@ struct Answer {
     by: Option<Name>,
 }
 
-/// The answers that seemed impossible when they were passed on. Later events can only shorten a silence, and so excuse them.
+/// The answers that are compared with the faults: the acknowledged writes, and the answers that seemed impossible when they
+/// were passed on. Later events can only shorten a silence, and so excuse such an answer.
 #[derive(Default)]
-pub(super) struct SuspectAnswers(BTreeMap<String, SystemAnswers>);
+pub(super) struct Answers(BTreeMap<String, SystemAnswers>);
 
 #[derive(Default)]
 struct SystemAnswers {
@@ -83,15 +86,73 @@ struct SystemAnswers {
     /// The [`History::revision`] that `silences` are from.
     revision: u64,
     suspects: Vec<Answer>,
+    /// The writes so far, and those before each power loss of a disk, in time order.
+    writes: AcknowledgedWrites,
+    writes_before_power_loss: Vec<(Nanos, AcknowledgedWrites)>,
 }
 
-impl SuspectAnswers {
+/// The writes that were acknowledged between the start of the steady phase and some time.
+#[derive(Clone, Default)]
+struct AcknowledgedWrites {
+    /// The number of writes that were also sent in that period, by the node that acknowledged them.
+    by_node: BTreeMap<Option<Name>, u64>,
+    /// The latest send times, the earliest first.
+    last_sent: [Nanos; WRITES_MIN],
+}
+
+impl AcknowledgedWrites {
+    fn add(&mut self, sent: Nanos, node: Option<&Name>, steady: Nanos) {
+        if sent >= steady {
+            *self.by_node.entry(node.cloned()).or_default() += 1;
+        }
+        self.last_sent[0] = self.last_sent[0].max(sent);
+        self.last_sent.sort_unstable();
+    }
+}
+
+impl SystemAnswers {
+    fn add_writes(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
+        let steady = history.phases.start(Phase::Steady).unwrap_or_default();
+        for write in operations
+            .iter()
+            .filter(|it| it.log.is_some() && it.outcome == Outcome::Ok && it.done >= steady)
+        {
+            let acknowledged = system.attempts_of(write).find(|it| it.outcome == Outcome::Ok);
+            let node = acknowledged.and_then(|it| it.labels.answered_by.as_ref().or(it.labels.node.as_ref()));
+            self.writes.add(write.sent, node, steady);
+            let later_losses = self
+                .writes_before_power_loss
+                .iter_mut()
+                .rev()
+                .take_while(|(at, _)| write.done < *at);
+            later_losses.for_each(|(_, writes)| writes.add(write.sent, node, steady));
+        }
+    }
+
+    fn writes_before(&self, power_loss: Nanos) -> &AcknowledgedWrites {
+        let copy = self.writes_before_power_loss.iter().find(|(at, _)| *at == power_loss);
+        copy.map_or(&self.writes, |(_, writes)| writes)
+    }
+}
+
+impl Answers {
     /// Takes the next finished operations.
     pub(super) fn add(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
         let own = self.0.entry(system.name.clone()).or_default();
         if std::mem::replace(&mut own.revision, history.revision) != history.revision {
             own.silences = Silences::of(history, system);
+            // Every operation that has been passed on had ended before a power loss that is new.
+            for loss in system.events::<DiskPowerLoss>() {
+                if let Err(place) = own
+                    .writes_before_power_loss
+                    .binary_search_by_key(&loss.at, |(at, _)| *at)
+                {
+                    own.writes_before_power_loss
+                        .insert(place, (loss.at, own.writes.clone()));
+                }
+            }
         }
+        own.add_writes(history, system, operations);
         if own.silences.by_node.is_empty() {
             return;
         }
@@ -188,10 +249,26 @@ fn silences(history: &History, system: &SystemView) -> BTreeMap<String, Vec<Sile
             .iter()
             .filter(|it| it.node == exit.node && it.at >= exit.at);
         let ends = faults
+            .clone()
             .filter_map(|it| it.heal_requested)
             .chain(pods.map(|it| it.released));
         let mut ends = ends.chain(next_run(&exit.node, exit.at));
-        add(&exit.node, Unreachable::Dead, (exit.at, false), &mut ends);
+        // On a busy host, a kill may be confirmed only just before its heal. A node that is stopped gracefully may answer until it exits.
+        let kills = faults
+            .filter(|it| it.effects.ends_nodes_at_once)
+            .filter_map(|it| it.requested.zip(it.heal_requested));
+        let middle = kills
+            .filter(|(requested, heal)| {
+                exit.at.since(*requested) > KILL_DELAY_MAX && heal.since(exit.at) < CONFIRMED_MIN
+            })
+            .map(|(requested, heal)| Nanos(requested.0.midpoint(heal.0)))
+            .min();
+        add(
+            &exit.node,
+            Unreachable::Dead,
+            (middle.unwrap_or(exit.at), middle.is_some()),
+            &mut ends,
+        );
     }
     for it in system.events::<NodeUnreachable>() {
         let fault = history.faults_of(&system.name).find(|fault| fault.id == it.fault);
@@ -213,7 +290,10 @@ fn silences(history: &History, system: &SystemView) -> BTreeMap<String, Vec<Sile
 ///
 /// A node must have used its disk if it acknowledged writes or reported being a follower. Others, such as sentinels,
 /// need not, as long as some target of the fault did.
-pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec<String> {
+pub(super) fn missed_power_losses(history: &History, system: &SystemView, answers: &Answers) -> Vec<String> {
+    let Some(answers) = answers.0.get(&system.name) else {
+        return Vec::new();
+    };
     let steady = history.phases.start(Phase::Steady).unwrap_or_default();
     let mut by_fault: BTreeMap<&str, Vec<&DiskPowerLoss>> = BTreeMap::new();
     for loss in system.events::<DiskPowerLoss>() {
@@ -223,19 +303,12 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
     let mut problems = Vec::new();
     for (fault, disks) in by_fault {
         let before = steady..disks[0].at;
-        let (mut writes, mut by_node) = (0, BTreeMap::<&str, u64>::new());
-        // If no node kept its power, writes that began after the last one to any disk cannot have survived on them.
-        let last_write = disks.iter().filter_map(|it| it.last_write).max().unwrap_or(steady);
-        let mut later = 0;
-        let items = system.items_in(Nanos(0)..before.end);
-        for item in items.filter(|it| it.acked.is_some_and(|at| before.contains(&at))) {
-            later += usize::from(item.sent > last_write);
-            if item.sent >= steady {
-                writes += 1;
-                *by_node.entry(item.acked_by.map_or("", |it| it)).or_default() += 1;
-            }
-        }
-        let acknowledged = |disk: &DiskPowerLoss| by_node.get(&*disk.node).copied().unwrap_or(0);
+        let AcknowledgedWrites { by_node, last_sent } = answers.writes_before(before.end);
+        let writes: u64 = by_node.values().sum();
+        let acknowledged = |disk: &DiskPowerLoss| {
+            let own = by_node.iter().find(|(node, _)| node.as_deref() == Some(&disk.node));
+            own.map_or(0, |(_, count)| *count)
+        };
         let is_unused = |disk: &&DiskPowerLoss| {
             disk.last_write < Some(steady)
                 || disk.bytes_written < acknowledged(disk) * RECORD_BYTES_MIN
@@ -255,7 +328,9 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
             .all(|it| disks.iter().any(|disk| disk.node == it.node));
         // No write can have survived on the disks if no node read them back. They then hold something else, such as logs.
         let is_unread = recoveries().count() >= disks.len() && recoveries().all(|it| !it.read_disk);
-        let is_bypassed = is_total && (later >= WRITES_MIN || is_unread);
+        // If no node kept its power, writes that began after the last one to any disk cannot have survived on the disks.
+        let last_write = disks.iter().filter_map(|it| it.last_write).max().unwrap_or(steady);
+        let is_bypassed = is_total && (last_sent[0] > last_write || is_unread);
         let mut unused: Vec<&DiskPowerLoss> = disks
             .iter()
             .copied()
@@ -265,8 +340,8 @@ pub(crate) fn missed_power_losses(history: &History, system: &SystemView) -> Vec
             unused.retain(holds_data);
         }
         let targets = || recoveries().filter(|it| disks.iter().any(|disk| disk.node == it.node));
-        let mut outside = targets().filter(|it| it.outside_bytes >= writes as u64 * RECORD_BYTES_MIN);
-        if writes < WRITES_MIN {
+        let mut outside = targets().filter(|it| it.outside_bytes >= writes * RECORD_BYTES_MIN);
+        if writes < WRITES_MIN as u64 {
             continue;
         }
         if let Some((node, file)) = outside.find_map(|it| Some((&it.node, it.outside_file.as_ref()?))) {

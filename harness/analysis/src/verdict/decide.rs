@@ -12,7 +12,7 @@ use firedrill_core::history::{FaultOutcome, HarnessKind};
 
 use super::{
     budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
-    cross_check::SuspectAnswers,
+    cross_check::Answers,
     host::{Overload, excuse_lag},
     reason::{Cause, Circumstances, Evidence, Reason, rank},
     reported_recovery,
@@ -39,7 +39,7 @@ pub(super) fn decide(
     history: History,
     checks: Checks,
     metrics: Metrics,
-    answers: &SuspectAnswers,
+    answers: &Answers,
     torn: Option<&str>,
 ) -> RunAnalysis {
     let policies = Vec::from_iter(checks.checkers().iter().map(|it| it.policy()));

@@ -125,7 +125,8 @@ fn one_pass_gives_the_same_result_as_waiting_for_the_last_event() {
         let (analysis, has_replayed) = assert_same_as_waiting(&header, &events, &format!("seed {seed}"));
         assert!(!has_replayed, "seed {seed}");
         let kept = analysis.history.systems["main"]
-            .operations_in(Nanos(0)..at(20_000))
+            .second_pass()
+            .filter(|it| it.operation.intended < at(20_000))
             .count();
         assert_eq!(kept == 0, seed % 2 == 1, "only requests are forgotten; seed {seed}");
     }

@@ -17,7 +17,7 @@ use crate::{
         load::{LoadSummary, LoadTally},
         recovery::SystemRecovery,
     },
-    verdict::cross_check::{self, SuspectAnswers},
+    verdict::cross_check::{self, Answers},
     window::{History, SystemView},
 };
 
@@ -29,7 +29,7 @@ const AFTERMATH_HOLDS: u32 = 5;
 const RECOVERING_MAX: usize = 4;
 
 /// Describes each way in which the run differs from its plan, whatever the speed of the host.
-pub(super) fn setup_problems(history: &History, answers: &SuspectAnswers, torn: Option<&str>) -> Vec<String> {
+pub(super) fn setup_problems(history: &History, answers: &Answers, torn: Option<&str>) -> Vec<String> {
     let mut problems = Vec::from_iter(torn.map(|torn| format!("the history is truncated: {torn}")));
     for event in &history.harness {
         if matches!(
@@ -43,7 +43,7 @@ pub(super) fn setup_problems(history: &History, answers: &SuspectAnswers, torn: 
         check_external_freeze(history, name, &mut problems);
         check_external_resume(history, name, &mut problems);
         problems.extend(answers.impossible(history, system));
-        problems.extend(cross_check::missed_power_losses(history, system));
+        problems.extend(cross_check::missed_power_losses(history, system, answers));
     }
     // The load is open loop, so a slow host does not reduce it.
     check_traffic(history, &mut problems);

@@ -51,7 +51,8 @@ impl Delivery<'_> {
 }
 
 impl SystemView {
-    pub(super) fn run_audit(&mut self) {
+    /// Counts the writes. A delivery is an exception if it had not arrived by `load_end`.
+    pub(super) fn run_audit(&mut self, load_end: Nanos) {
         let digested = self.operations.digest.count();
         let mut totals = Totals {
             acknowledged: digested,
@@ -73,7 +74,7 @@ impl SystemView {
             for delivery in self.deliveries_of(item).filter(Delivery::is_due) {
                 totals.due += 1;
                 totals.due_to_sender += u64::from(delivery.is_to_sender());
-                if delivery.delivered.is_none() {
+                if delivery.delivered.is_none_or(|at| at > load_end) {
                     include(&mut audit.undelivered, item.intended);
                 }
             }
@@ -98,11 +99,16 @@ impl SystemView {
 
     /// Returns the deliveries of committed items that never arrived. Needs a finished history.
     pub fn missing_deliveries(&self) -> impl Iterator<Item = Delivery<'_>> {
+        self.deliveries_pending_at(Nanos(u64::MAX))
+    }
+
+    /// Returns the deliveries of committed items that had not arrived by `time`, which must not be before the end of the load.
+    pub(crate) fn deliveries_pending_at(&self, time: Nanos) -> impl Iterator<Item = Delivery<'_>> {
         let near = self
             .audit
             .undelivered
             .iter()
             .flat_map(|range| self.deliveries_in(range.clone()));
-        near.filter(|it| it.is_due() && it.delivered.is_none())
+        near.filter(move |it| it.is_due() && it.delivered.is_none_or(|at| at > time))
     }
 }

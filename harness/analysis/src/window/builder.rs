@@ -9,10 +9,10 @@ use std::{collections::BTreeMap, mem, ops::Range, time::Duration};
 use firedrill_core::{
     base::{Nanos, sort_nearly_sorted},
     history::{
-        ClockError, DriverDelay, Event, FaultEvent, FaultOutcome, Header, ID_SET, LateAck, MigrationChange,
-        MigrationEvent, NodeStatus, NodeUnreachable, Observed, Operation, Outcome, Phase, PhaseEvent, Phases,
-        ProcessChange, ReadBack, ReadItem, STATUS_DELAY_GAUGE, SessionChange, Subject, TraceIds, fault_windows,
-        migrations,
+        ClockError, Custom, CustomEvent, DiskPowerLoss, DriverDelay, Event, FaultEvent, FaultOutcome, Header, ID_SET,
+        LateAck, MigrationChange, MigrationEvent, NodeStatus, NodeUnreachable, Observed, Operation, Outcome, Phase,
+        PhaseEvent, Phases, ProcessChange, ReadBack, ReadItem, STATUS_DELAY_GAUGE, SessionChange, Subject, TraceIds,
+        fault_windows, migrations,
     },
     plan::RecordedLoad,
 };
@@ -301,7 +301,7 @@ impl HistoryBuilder {
                     let entries = &mut read.items.iter().map(|found| (found, source));
                     self.add_sightings(event.system(), at, log, entries, observer);
                 }
-                self.history.revision += u64::from(event.get::<NodeUnreachable>().is_some());
+                self.history.revision += u64::from(is_fault_evidence(event));
             }
             Event::Observed(event) => {
                 let (system, feed) = self.system(&event.system);
@@ -381,7 +381,7 @@ impl HistoryBuilder {
                     self.known_until > Nanos(0)
                         && Duration::from_nanos(clock.error_ns) > self.system(&clock.system).0.clock_error
                 }
-                None => is_late && (it.get::<DriverDelay>().is_some() || it.get::<NodeUnreachable>().is_some()),
+                None => is_late && (it.get::<DriverDelay>().is_some() || is_fault_evidence(it)),
             },
             // Reads are compared entry by entry, and phases and faults when the timeline is derived.
             _ => false,
@@ -716,9 +716,10 @@ impl HistoryBuilder {
         for name in Vec::from_iter(self.history.systems.keys().cloned()) {
             replay_final_reads(&mut self.history, &name, observer);
         }
+        let load_end = self.history.load_end().min(self.history.fenced_from());
         for system in self.history.systems.values_mut() {
             extension::all().iter().for_each(|it| it.finish(system));
-            system.run_audit();
+            system.run_audit(load_end);
         }
         for (system, feed) in self.history.systems.values().zip(&mut self.feeds) {
             feed.pass_on(&self.history, system, Limits::END, observer);
@@ -753,6 +754,11 @@ impl SystemView {
         }
         dropped
     }
+}
+
+/// Returns whether `event` says what a fault did to a node. The clients' answers are compared with such events.
+fn is_fault_evidence(event: &Custom<dyn CustomEvent>) -> bool {
+    event.get::<NodeUnreachable>().is_some() || event.get::<DiskPowerLoss>().is_some()
 }
 
 /// Passes on a batch of sightings, and clears it.

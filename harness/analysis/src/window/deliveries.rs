@@ -10,8 +10,8 @@ use firedrill_core::{
 use smallvec::SmallVec;
 
 use super::{
-    CommitStatus, Item, Name, SystemView,
-    operations::{ALWAYS, Row},
+    CommitStatus, History, Item, Name, SystemView,
+    operations::{Row, until_steady_end},
     table::{Table, narrow},
 };
 
@@ -77,6 +77,15 @@ pub struct Arrival<'a> {
     pub repeated_on_wire: bool,
     /// Whether the device accepted the item for the first time in this log.
     pub is_first: bool,
+}
+
+/// All arrivals of one item.
+#[derive(Clone, Debug, Default)]
+pub struct ArrivedItem<'a> {
+    /// At least one arrival, in no particular order.
+    pub arrivals: Vec<Arrival<'a>>,
+    /// The log that the run wrote the item to. `None` if the run never wrote an item with this id.
+    pub written_to: Option<&'a Name>,
 }
 
 /// The expected delivery of one message to one device.
@@ -291,35 +300,35 @@ impl SystemView {
         found
     }
 
-    /// Passes all arrivals to `each`, those of one item at a time, with the log that the run wrote it to, if any.
-    pub fn for_each_arrived_item<'a>(&'a self, mut each: impl FnMut(&[Arrival<'a>], Option<&'a Name>)) {
-        let (mut same, mut base, mut log) = (Vec::<Arrival<'a>>::new(), [0; 3], None);
+    /// Passes all arrivals to `each`, those of one item at a time.
+    pub(crate) fn for_each_arrived_item<'a>(&'a self, mut each: impl FnMut(&ArrivedItem<'a>)) {
+        let (mut item, mut base) = (ArrivedItem::default(), [0; 3]);
         for block in &self.arrivals.rows.blocks {
             block.for_each(|row| {
-                if same.first().is_some_and(|it| it.item != row[0]) {
-                    each(&same, log);
-                    same.clear();
+                if item.arrivals.first().is_some_and(|it| it.item != row[0]) {
+                    each(&item);
+                    item.arrivals.clear();
                 }
-                if same.is_empty() {
+                if item.arrivals.is_empty() {
                     let write = self.operations.write(row[0]);
                     base = self.base(write.as_ref());
-                    log = write.map(|_| self.names.at(narrow(base[2])));
+                    item.written_to = write.map(|_| self.names.at(narrow(base[2])));
                 }
-                same.push(self.arrival(row, base));
+                item.arrivals.push(self.arrival(row, base));
             });
         }
-        if !same.is_empty() {
-            each(&same, log);
+        if !item.arrivals.is_empty() {
+            each(&item);
         }
     }
 
-    /// Returns the expected deliveries, sorted by their scheduled send time, then by item, user and device.
-    pub fn deliveries(&self) -> impl Iterator<Item = Delivery<'_>> + Clone {
-        self.deliveries_in(ALWAYS)
+    /// Like [`SystemView::baseline_operations`], for the deliveries.
+    pub(crate) fn baseline_deliveries(&self, history: &History) -> impl Iterator<Item = Delivery<'_>> {
+        self.deliveries_in(until_steady_end(history))
     }
 
-    /// Like [`SystemView::deliveries`], for a range of scheduled times.
-    pub fn deliveries_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = Delivery<'_>> + Clone {
+    /// Returns the expected deliveries in a range of scheduled send times, sorted by that time, then by item, user and device.
+    pub(super) fn deliveries_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = Delivery<'_>> + Clone {
         // Without devices, this would be a pass over all operations that finds nothing.
         let intended = if self.devices.is_empty() {
             Nanos(0)..Nanos(0)

@@ -54,6 +54,15 @@ pub struct LogicalOp<'a> {
     pub(super) subject: Option<u32>,
 }
 
+/// An operation of a run that has ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Finished<'a> {
+    /// The operation.
+    pub operation: LogicalOp<'a>,
+    /// The item that the operation wrote, with what the final reads show about it. `None` if it wrote no item.
+    pub write: Option<Item<'a>>,
+}
+
 /// Whether a write took effect, as far as the history shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitStatus {
@@ -171,7 +180,7 @@ pub enum AttemptSubject<'a> {
     Other(&'a Subject),
 }
 
-pub(super) fn is_served(outcome: Outcome, error: Option<&str>) -> bool {
+pub(crate) fn is_served(outcome: Outcome, error: Option<&str>) -> bool {
     outcome == Outcome::Ok || (outcome == Outcome::Failed && is_application_error(error))
 }
 

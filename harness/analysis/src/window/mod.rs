@@ -36,16 +36,17 @@ mod watermark;
 pub use audit::Totals;
 pub use builder::{HistoryBuilder, Observer};
 pub use copies::CopyDefect;
-pub use deliveries::{Arrival, Delivery, Device, Stream};
+pub use deliveries::{Arrival, ArrivedItem, Delivery, Device, Stream};
 pub use extension::{HistoryExtension, RegisteredExtension};
 pub use input::{DeviceEvent, Entry, Input, Sighting, Source};
-pub use items::{Attempt, AttemptLabels, AttemptSubject, CommitStatus, Item, LogicalOp};
+pub use items::{Attempt, AttemptLabels, AttemptSubject, CommitStatus, Finished, Item, LogicalOp};
 pub use name::Name;
 pub use nodes::{NodeResult, NodeState, RequestCounts, TrafficVerdicts, judge_traffic, node_results};
 pub use reads::{Found, StoredRead};
 pub use view::{History, SessionUpdate, SystemView};
 
 pub use counts::OperationCount;
+pub(crate) use items::is_served;
 pub(crate) use slices::Slices;
 pub(crate) use table::Packed;
 

@@ -4,16 +4,15 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BinaryHeap, binary_heap::PeekMut},
     ops::Range,
-    time::Duration,
 };
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
-    history::{CONSUMER, Class, Operation, Outcome, ReadBack, ReadItem, Subject},
+    history::{CONSUMER, Class, Operation, Outcome, Phase, ReadBack, ReadItem, Subject},
 };
 
 use super::{
-    Attempt, AttemptLabels, AttemptSubject, CommitStatus, Item, LogicalOp, Name, SystemView,
+    Attempt, AttemptLabels, AttemptSubject, CommitStatus, Finished, History, Item, LogicalOp, Name, SystemView,
     digest::{KEPT_FOR, Sum, WriteDigest},
     items::is_served,
     table::{BLOCK_IDS, Table, narrow},
@@ -23,6 +22,15 @@ use super::{
 pub(super) const ALWAYS: Range<Nanos> = Nanos(0)..Nanos(u64::MAX);
 const COLUMNS: usize = 18;
 const OUTCOMES: [Outcome; 4] = [Outcome::Ok, Outcome::Failed, Outcome::Unknown, Outcome::Shed];
+
+/// Returns the time from the start of the run to the end of the steady phase. It is empty if the run has no steady phase.
+pub(super) fn until_steady_end(history: &History) -> Range<Nanos> {
+    Nanos(0)
+        ..history
+            .phases
+            .window(Phase::Steady, history.ended)
+            .map_or(Nanos(0), |(_, end)| end)
+}
 
 /// What the operations of one session on one log have in common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -236,8 +244,7 @@ pub(super) struct Operations {
     groups: LookupMap<u64, BTreeMap<String, String>>,
     /// The operation of each item whose id is not that of its operation.
     writers: LookupMap<u64, u64>,
-    /// The longest distance between the scheduled time of an operation and a time of one of its attempts.
-    longest: Duration,
+
     lowest_item: Option<u64>,
     /// Whether the item with the lowest id is addressed to a driver's consumer.
     pub(super) is_consumed: bool,
@@ -447,9 +454,6 @@ impl SystemView {
             table.retries.put(attempt.as_retry(row.attempts));
             row.merge(&attempt);
         }
-        let distances =
-            [row.sent, row.finished].map(|at| Duration::from_nanos(at.0.abs_diff(row.intended.0).saturating_add(1)));
-        table.longest = table.longest.max(distances[0]).max(distances[1]);
         let block = table.rows.put(row.encode());
         table.spans.resize(table.rows.blocks.len(), None);
         let span = table.spans[block].get_or_insert(Span {
@@ -631,44 +635,56 @@ impl SystemView {
         }
     }
 
-    /// Returns the operations that write an item, with their attempts merged, sorted by scheduled time, id and class.
-    pub fn writes(&self) -> impl Iterator<Item = LogicalOp<'_>> + Clone {
-        self.operations_in(ALWAYS).filter(|it| it.log.is_some())
-    }
-
-    /// Returns the operations in a range of scheduled times, in the order of [`SystemView::writes`]. Behind the watermark,
-    /// operations without a subject are left only if the system has sessions or admin operations.
-    pub(crate) fn operations_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = LogicalOp<'_>> + Clone {
-        let table = &self.operations;
-        self.missed.set_if(table.digest.may_have_any_in(&intended));
-        table.scan(intended).map(|row| {
-            let (first, route) = (&table.labels[row.first as usize].0, &table.routes[row.route as usize]);
-            LogicalOp {
-                id: row.id,
-                class: first.class,
-                session: route.session,
-                shard: &first.shard,
-                node: first.node.as_ref(),
-                log: route.log.map(|log| self.names.at(log)),
-                probe: first.probe,
-                intended: row.intended,
-                sent: row.sent,
-                decided_sent: row.decided_sent,
-                done: row.done,
-                outcome: row.outcome,
-                attempts: row.attempts,
-                error: table.labels[row.deciding as usize].0.error.as_ref(),
-                first_error: row.errors.map(|it| it.0),
-                last_error: row.errors.map(|it| it.1),
-                finished: row.finished,
-                is_settled: row.is_settled,
-                labels: row.first,
-                subject: row.subject,
-            }
+    /// Returns the operations that the window still has, sorted by scheduled time, id and class. Needs a finished history. Those
+    /// without a subject are left only if the system has sessions, a placement map or admin operations.
+    pub(crate) fn second_pass(&self) -> impl Iterator<Item = Finished<'_>> + Clone {
+        self.missed.set_if(self.operations.digest.count() > 0);
+        self.operations.scan(ALWAYS).map(|row| Finished {
+            operation: self.operation_of(&row),
+            write: self.item_of(&row),
         })
     }
 
-    /// Returns the attempts of an operation that an [`Input::Operations`](super::Input::Operations) is passing on, in order.
+    /// Returns the operations up to the end of the steady phase. The window has them until it passes on the first operation.
+    pub(crate) fn baseline_operations(&self, history: &History) -> impl Iterator<Item = LogicalOp<'_>> {
+        self.operations_in(until_steady_end(history))
+    }
+
+    /// Returns the operations in a range of scheduled times, in the order of [`SystemView::second_pass`].
+    pub(super) fn operations_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = LogicalOp<'_>> + Clone {
+        self.missed.set_if(self.operations.digest.may_have_any_in(&intended));
+        self.operations.scan(intended).map(|row| self.operation_of(&row))
+    }
+
+    #[inline]
+    fn operation_of(&self, row: &Row) -> LogicalOp<'_> {
+        let table = &self.operations;
+        let (first, route) = (&table.labels[row.first as usize].0, &table.routes[row.route as usize]);
+        LogicalOp {
+            id: row.id,
+            class: first.class,
+            session: route.session,
+            shard: &first.shard,
+            node: first.node.as_ref(),
+            log: route.log.map(|log| self.names.at(log)),
+            probe: first.probe,
+            intended: row.intended,
+            sent: row.sent,
+            decided_sent: row.decided_sent,
+            done: row.done,
+            outcome: row.outcome,
+            attempts: row.attempts,
+            error: table.labels[row.deciding as usize].0.error.as_ref(),
+            first_error: row.errors.map(|it| it.0),
+            last_error: row.errors.map(|it| it.1),
+            finished: row.finished,
+            is_settled: row.is_settled,
+            labels: row.first,
+            subject: row.subject,
+        }
+    }
+
+    /// Returns the attempts of an operation that a monitor or a review is being given, in order.
     #[inline]
     pub fn attempts_of<'a>(&'a self, operation: &LogicalOp<'a>) -> impl Iterator<Item = Attempt<'a>> + Clone + use<'a> {
         let table = &self.operations;
@@ -702,23 +718,6 @@ impl SystemView {
             )
         });
         only.into_iter().chain(Vec::from_iter(retries))
-    }
-
-    /// Returns the attempts of all operations that [`SystemView::operations_in`] still has.
-    pub(crate) fn attempts(&self) -> impl Iterator<Item = Attempt<'_>> + Clone {
-        self.attempts_in(ALWAYS)
-    }
-
-    /// Like [`SystemView::attempts`], for a range of scheduled times.
-    pub(crate) fn attempts_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = Attempt<'_>> + Clone {
-        self.operations_in(intended).flat_map(|it| self.attempts_of(&it))
-    }
-
-    /// Returns the attempts that were sent after `from` and had ended by `to`.
-    pub(crate) fn attempts_between(&self, from: Nanos, to: Nanos) -> impl Iterator<Item = Attempt<'_>> + Clone {
-        let longest = self.operations.longest;
-        let near = self.attempts_in(from.minus(longest)..to.plus(longest));
-        near.filter(move |it| it.sent > from && it.done <= to)
     }
 
     /// Returns the attempts whose subject is neither an item nor empty, in the order recorded. It reads no others.
@@ -757,13 +756,8 @@ impl SystemView {
         })
     }
 
-    /// Returns the items, sorted by scheduled time.
-    pub fn items(&self) -> impl Iterator<Item = Item<'_>> + Clone {
-        self.items_in(ALWAYS)
-    }
-
-    /// Like [`SystemView::items`], for a range of scheduled times.
-    pub fn items_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = Item<'_>> + Clone {
+    /// Returns the items in a range of scheduled times, in that order.
+    pub(super) fn items_in(&self, intended: Range<Nanos>) -> impl Iterator<Item = Item<'_>> + Clone {
         self.missed.set_if(self.operations.digest.may_have_any_in(&intended));
         self.kept_items_in(intended)
     }

@@ -130,7 +130,7 @@ impl<const N: usize> Packed<N> {
         row
     }
 
-    pub(super) fn rows(&self) -> impl Iterator<Item = [u64; N]> + Clone {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = [u64; N]> + Clone {
         (0..self.len).map(|index| self.row(index))
     }
 

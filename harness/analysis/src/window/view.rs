@@ -37,7 +37,7 @@ pub struct History {
     pub migrations: Vec<Migration>,
     /// The times at which a phase began, or a fault was requested, took effect or was healed, in order.
     pub changes: Vec<Nanos>,
-    /// Increases whenever the phases or faults change, a process changes state, or a node becomes unreachable.
+    /// Increases whenever the phases or faults change, a process changes state, a node becomes unreachable, or a disk loses power.
     pub(crate) revision: u64,
     /// Events about the harness itself.
     pub harness: Vec<HarnessEvent>,
@@ -176,7 +176,7 @@ impl History {
     }
 
     /// Returns the faults of one system, including both flaps and their bursts.
-    pub fn faults_of<'a>(&'a self, system: &'a str) -> impl Iterator<Item = &'a FaultWindow> {
+    pub fn faults_of<'a>(&'a self, system: &'a str) -> impl Iterator<Item = &'a FaultWindow> + Clone {
         self.faults.iter().filter(move |f| f.system == system)
     }
 

@@ -11,7 +11,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use firedrill_analysis::window::History;
 use firedrill_core::{
     base::Exit,
     history::{Event, FILE_NAME, Reader},
@@ -107,7 +106,7 @@ pub(crate) fn main(args: &Args) -> Ended {
 fn print_edn(file: &Path) -> Ended {
     let recorded = firedrill_core::history::read(file).or_fail_to("read the history", Exit::Usage)?;
     let mut output = BufWriter::new(io::stdout().lock());
-    for line in crate::jepsen::export(&History::new(recorded.header, recorded.events)) {
+    for line in crate::jepsen::export(recorded.header, recorded.events) {
         writeln!(output, "{line}").or_else(write_failed)?;
     }
     output.flush().or_else(write_failed)?;

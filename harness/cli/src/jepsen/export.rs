@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_analysis::{
     checks::linearizable::requests,
-    window::{CommitStatus, History},
+    window::{CommitStatus, History, HistoryBuilder, Input},
 };
 use firedrill_core::{
     base::Nanos,
-    history::{RegisterCall, RegisterReply},
+    history::{Event, Header, RegisterCall, RegisterReply},
 };
+
+/// The scheduled time and the id of each item, by system.
+type WrittenItems = BTreeMap<String, BTreeSet<(Nanos, u64)>>;
 
 struct Operation {
     times: [Nanos; 2],
@@ -22,10 +25,19 @@ struct Operation {
 }
 
 /// Returns the lines in time order. A run with a `register` load gives only that, since a history has one model.
-pub(crate) fn export(history: &History) -> Vec<String> {
+pub(crate) fn export(header: Header, events: Vec<Event>) -> Vec<String> {
+    let mut written = WrittenItems::new();
+    let history = &HistoryBuilder::fold(header, events, &mut |_, system, inputs| {
+        if let [Input::Attempt { write: Some(it), .. }] = inputs {
+            written
+                .entry(system.name.clone())
+                .or_default()
+                .insert((it.intended, it.item));
+        }
+    });
     let mut operations = registers(history);
     if operations.is_empty() {
-        operations = sets(history);
+        operations = sets(history, &written);
     }
     let mut events = Vec::from_iter(
         operations
@@ -112,12 +124,13 @@ fn registers(history: &History) -> Vec<Operation> {
     }))
 }
 
-fn sets(history: &History) -> Vec<Operation> {
+fn sets(history: &History, written: &WrittenItems) -> Vec<Operation> {
     let mut operations = Vec::new();
     for (name, system) in &history.systems {
+        let items = written.get(name).into_iter().flatten();
         operations.extend(
-            system
-                .items()
+            items
+                .filter_map(|(_, id)| system.item(*id))
                 .filter(|it| it.outcome != firedrill_core::history::Outcome::Shed)
                 .map(|it| Operation {
                     times: [it.sent, it.acked.unwrap_or(it.finished)],

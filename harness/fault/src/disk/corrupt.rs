@@ -47,6 +47,7 @@ impl FaultKind for CorruptFile {
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         let footprint = Footprint {
             may_exit: true,
+            ends_nodes_at_once: true,
             restarts_nodes: true,
             ..context.on_running(&self.target)?
         };

@@ -234,6 +234,7 @@ impl Engine {
                 scope: footprint.scope.clone(),
                 may_exit: footprint.may_exit,
                 moves_keys: footprint.moves_keys,
+                ends_nodes_at_once: footprint.ends_nodes_at_once,
                 needs_no_heal: !spec.info().heals,
                 label: spec.label.map(str::to_owned),
                 description: footprint.description.clone(),

@@ -46,7 +46,7 @@ impl FaultKind for CrashLoop {
     }
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        take_down(Crashes(self.clone(), None), &self.target, context)
+        take_down(Crashes(self.clone(), None), NodeSignal::Kill, &self.target, context)
     }
 
     fn targets(&self) -> Vec<&Target> {

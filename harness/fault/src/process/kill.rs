@@ -23,7 +23,7 @@ impl FaultKind for Kill {
     const VARIANTS: &'static [Variant] = &[Impact::Down.variant(4, "$nodes")];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        take_down(Shutdown(NodeSignal::Kill), &self.0, context)
+        take_down(Shutdown(NodeSignal::Kill), NodeSignal::Kill, &self.0, context)
     }
 
     fn targets(&self) -> Vec<&Target> {

@@ -25,7 +25,7 @@ impl FaultKind for PowerLoss {
     const VARIANTS: &'static [Variant] = &[Impact::PowerLoss.variant(8, "$nodes")];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        take_down(self.clone(), &self.0, context)
+        take_down(self.clone(), NodeSignal::PowerLoss, &self.0, context)
     }
 
     fn targets(&self) -> Vec<&Target> {

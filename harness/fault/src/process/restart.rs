@@ -22,7 +22,7 @@ impl FaultKind for Restart {
     };
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        take_down(self.clone(), &self.0, context)
+        take_down(self.clone(), NodeSignal::Term, &self.0, context)
     }
 
     fn targets(&self) -> Vec<&Target> {

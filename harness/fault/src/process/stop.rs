@@ -23,7 +23,7 @@ impl FaultKind for Stop {
     const VARIANTS: &'static [Variant] = &[Impact::Down.variant(1, "$nodes")];
 
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
-        take_down(Shutdown(NodeSignal::Term), &self.0, context)
+        take_down(Shutdown(NodeSignal::Term), NodeSignal::Term, &self.0, context)
     }
 
     fn targets(&self) -> Vec<&Target> {

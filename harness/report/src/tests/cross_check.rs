@@ -77,6 +77,30 @@ fn answer_during_a_fault_that_was_confirmed_only_at_its_heal_is_inconclusive() {
 }
 
 #[test]
+fn answer_during_a_kill_that_was_confirmed_only_at_its_heal_is_inconclusive() {
+    let analyse = |answered_by: &str, ends_nodes_at_once| {
+        edited(&harmless(), |events| {
+            each(events, op_mut).for_each(|op| op.answered_by = Some(answered_by.to_owned()));
+            for fault in each(events, fault_mut) {
+                (fault.targets, fault.effects.ends_nodes_at_once) = (vec!["n1".to_owned()], ends_nodes_at_once);
+            }
+            events.push(killed(7999));
+        })
+    };
+    assert_eq!(analyse("n1", true).exits(), [Exit::Inconclusive]);
+    assert_reason(
+        &analyse("n1", true),
+        "late in a fault that was confirmed only just before its heal",
+    );
+    assert_eq!(analyse("n2", true).reason_texts(), [""; 0]);
+    assert_eq!(
+        analyse("n1", false).reason_texts(),
+        [""; 0],
+        "a graceful stop lets the node answer"
+    );
+}
+
+#[test]
 fn node_may_answer_once_its_heal_is_requested_or_it_runs_again() {
     let heal = History::new(harmless().header(), harmless().events()).faults[0]
         .heal_requested

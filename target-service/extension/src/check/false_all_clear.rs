@@ -8,8 +8,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_analysis::{
-    checks::{CheckAccumulator, Checker, describe, register_checker},
-    window::{History, SystemView},
+    checks::{CheckAccumulator, Checker, Review, describe, register_checker},
+    window::{Delivery, History, LogicalOp, SystemView},
 };
 use firedrill_core::{
     base::{Nanos, Reorder},
@@ -41,56 +41,73 @@ impl Checker for FalseAllClear {
          and the backlog has drained"
     }
 
-    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-        let samples: Vec<&StatusPageSample> = system.events().collect();
-        if samples.is_empty() {
-            tally.if_not_exercised("the system has no status page");
-            return;
-        }
-        tally.if_not_exercised("the service was never unhealthy for longer than the status page's grace period");
+    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+        tally.if_not_exercised(match system.events::<StatusPageSample>().next() {
+            Some(_) => "the service was never unhealthy for longer than the status page's grace period",
+            None => "the system has no status page",
+        });
+    }
+
+    fn review<'a>(&self, history: &'a History, system: &'a SystemView) -> Option<Review<'a>> {
+        let samples = Some(Vec::from_iter(system.events::<StatusPageSample>())).filter(|it| !it.is_empty())?;
         let until = history.phases.start(Phase::Fence).unwrap_or(history.ended);
-        let unhealthy = union(
-            [
-                sessions_missing(system, until),
-                undelivered(history, system, until),
+        Some(Review::of_operations(
+            (Backlog::new(history, until), Unserved::default()),
+            |(backlog, unserved), finished, _| {
+                finished
+                    .write
+                    .into_iter()
+                    .flat_map(|item| system.deliveries_of(item))
+                    .for_each(|it| backlog.add(&it));
+                unserved.add(&finished.operation);
+            },
+            move |(backlog, unserved), tally| {
                 // There are no sends after the load ends.
-                unserved(system, until.min(history.load_end())),
-            ]
-            .concat(),
-        );
-        for interval in &unhealthy {
-            let due = interval.from.plus(DETECTION_GRACE);
-            let asked_by = |at| samples.partition_point(|sample| sample.requested < at);
-            let sample = samples[asked_by(due)..].iter().copied();
-            let sample = sample.take_while(|sample| sample.requested <= interval.to);
-            let sample = sample.filter(|sample| sample.at <= interval.to);
-            let mut silent: Option<&StatusPageSample> = None;
-            for sample in sample {
-                tally.add_assertions(1);
-                let Some(report) = &sample.report else {
-                    let since = *silent.get_or_insert(sample);
-                    if sample.at.since(since.requested) >= SILENCE_MIN {
-                        tally.violated(since.requested, || {
-                            format!(
-                                "the status page did not respond from {} to {}, while {}",
-                                describe::timestamp(since.requested),
-                                describe::timestamp(sample.at),
-                                interval.describe()
-                            )
-                        });
-                    }
-                    continue;
-                };
-                silent = None;
-                if report.health == PageHealth::AllClear {
-                    tally.violated(sample.at, || {
+                let unserved = unserved.finish(until.min(history.load_end()));
+                check_samples(
+                    &samples,
+                    &union([sessions_missing(system, until), backlog.finish(), unserved].concat()),
+                    tally,
+                );
+            },
+        ))
+    }
+}
+
+/// Checks what the page reported in each interval in which the service was unhealthy.
+fn check_samples(samples: &[&StatusPageSample], unhealthy: &[UnhealthyInterval], tally: &mut CheckAccumulator) {
+    for interval in unhealthy {
+        let due = interval.from.plus(DETECTION_GRACE);
+        let asked_by = |at| samples.partition_point(|sample| sample.requested < at);
+        let sample = samples[asked_by(due)..].iter().copied();
+        let sample = sample.take_while(|sample| sample.requested <= interval.to);
+        let sample = sample.filter(|sample| sample.at <= interval.to);
+        let mut silent: Option<&StatusPageSample> = None;
+        for sample in sample {
+            tally.add_assertions(1);
+            let Some(report) = &sample.report else {
+                let since = *silent.get_or_insert(sample);
+                if sample.at.since(since.requested) >= SILENCE_MIN {
+                    tally.violated(since.requested, || {
                         format!(
-                            "the status page reported all clear at {}, while {}",
+                            "the status page did not respond from {} to {}, while {}",
+                            describe::timestamp(since.requested),
                             describe::timestamp(sample.at),
                             interval.describe()
                         )
                     });
                 }
+                continue;
+            };
+            silent = None;
+            if report.health == PageHealth::AllClear {
+                tally.violated(sample.at, || {
+                    format!(
+                        "the status page reported all clear at {}, while {}",
+                        describe::timestamp(sample.at),
+                        interval.describe()
+                    )
+                });
             }
         }
     }
@@ -193,75 +210,158 @@ fn sessions_missing(system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval>
     intervals.finish()
 }
 
-/// Returns the intervals in which the backlog of acknowledged messages was above its normal level.
-fn undelivered(history: &History, system: &SystemView, until: Nanos) -> Vec<UnhealthyInterval> {
-    let mut peak = 0;
-    if let Some((from, to)) = history.phases.window(Phase::Steady, history.ended) {
-        backlog(system, to, |at, count| {
-            peak = peak.max(count * i64::from((from..=to).contains(&at)))
-        });
-    }
-    let normal_backlog = NORMAL_BACKLOG_MIN.max(peak.saturating_mul(2));
-    let mut intervals = Intervals::new("acknowledged messages were not delivered", until);
-    backlog(system, until, |at, count| intervals.set(at, count > normal_backlog));
-    intervals.finish()
+/// Finds the intervals in which the backlog of acknowledged messages was above its normal level: twice its peak in the steady
+/// phase.
+struct Backlog {
+    /// The changes of the level that have yet to be sorted, each with its time.
+    changes: Reorder<(Nanos, i64)>,
+    level: Level,
 }
 
-/// Passes on each change of the backlog of the messages scheduled up to `until`: its time and the new level.
-fn backlog(system: &SystemView, until: Nanos, mut changed: impl FnMut(Nanos, i64)) {
-    let (mut changes, mut count) = (Reorder::<(Nanos, i64)>::default(), 0);
-    let mut apply = |(at, change)| {
-        count += change;
-        changed(at, count);
-    };
-    for delivery in system.deliveries_in(Nanos(0)..until.plus(Duration::from_nanos(1))) {
-        let Some(acked) = delivery.item.acked else { continue };
-        changes.push((acked, 1));
-        if let Some(shown) = delivery.delivered {
-            changes.push((shown.max(acked), -1));
+/// The number of undelivered messages, as it changes over time.
+struct Level {
+    count: i64,
+    steady: Option<(Nanos, Nanos)>,
+    /// The highest count in the steady phase so far.
+    steady_peak: i64,
+    /// Each time and count that waits until the peak of the steady phase is known.
+    unjudged: Vec<(Nanos, i64)>,
+    too_high: Intervals,
+}
+
+impl Level {
+    fn apply(&mut self, (at, change): (Nanos, i64)) {
+        self.count += change;
+        if self.steady.is_some_and(|(from, to)| (from..=to).contains(&at)) {
+            self.steady_peak = self.steady_peak.max(self.count);
         }
-        changes.release(|it| it.0 < delivery.item.intended, &mut apply);
+        self.unjudged.push((at, self.count));
+        if self.steady.is_none_or(|(_, to)| at > to) {
+            self.judge();
+        }
     }
-    changes.finish(apply);
+
+    fn judge(&mut self) {
+        let normal = NORMAL_BACKLOG_MIN.max(2 * self.steady_peak);
+        self.unjudged
+            .drain(..)
+            .for_each(|(at, count)| self.too_high.set(at, count > normal));
+    }
 }
 
-/// A send: its end, id and shard, whether it was served, and when the attempt that shows that was sent.
-type Ended<'a> = (Nanos, u64, &'a str, bool, Nanos);
+impl Backlog {
+    fn new(history: &History, until: Nanos) -> Self {
+        let level = Level {
+            count: 0,
+            steady: history.phases.window(Phase::Steady, history.ended),
+            steady_peak: 0,
+            unjudged: Vec::new(),
+            too_high: Intervals::new("acknowledged messages were not delivered", until),
+        };
+        Self {
+            changes: Reorder::default(),
+            level,
+        }
+    }
 
-/// Returns the intervals in which a shard accepted no message, from the first failed send to the next accepted one.
-fn unserved<'a>(system: &'a SystemView, until: Nanos) -> Vec<UnhealthyInterval> {
-    let mut failing: BTreeMap<&str, Nanos> = BTreeMap::new();
-    let mut last_accepted: BTreeMap<&str, Nanos> = BTreeMap::new();
-    let mut found = Vec::new();
-    let interval = |shard: &str, from: Nanos, to: Nanos| UnhealthyInterval {
+    /// Takes the next delivery, in the order of the scheduled times.
+    fn add(&mut self, delivery: &Delivery<'_>) {
+        let Some(acked) = delivery.item.acked else { return };
+        self.changes.push((acked, 1));
+        if let Some(shown) = delivery.delivered {
+            self.changes.push((shown.max(acked), -1));
+        }
+        self.changes
+            .release(|it| it.0 < delivery.item.intended, |it| self.level.apply(it));
+    }
+
+    fn finish(mut self) -> Vec<UnhealthyInterval> {
+        self.changes.finish(|it| self.level.apply(it));
+        self.level.judge();
+        self.level.too_high.finish()
+    }
+}
+
+/// The end of a send. The order is by time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Ended<'a> {
+    done: Nanos,
+    id: u64,
+    shard: &'a str,
+    is_served: bool,
+    /// When the attempt that was served was sent, or else the first attempt.
+    sent: Nanos,
+}
+
+/// Finds the intervals in which a shard accepted no message, from the first failed send to the next accepted one.
+#[derive(Default)]
+struct Unserved<'a> {
+    ended: Reorder<Ended<'a>>,
+    shards: Shards<'a>,
+}
+
+#[derive(Default)]
+struct Shards<'a> {
+    failing_since: BTreeMap<&'a str, Nanos>,
+    last_accepted: BTreeMap<&'a str, Nanos>,
+    found: Vec<UnhealthyInterval>,
+}
+
+fn unserved_interval(shard: &str, from: Nanos, to: Nanos) -> UnhealthyInterval {
+    UnhealthyInterval {
         from,
         to: to.max(from),
         reason: format!(
             "no message was accepted by {}",
             if shard.is_empty() { "the service" } else { shard }
         ),
-    };
-    let mut add = |(_, _, shard, is_served, sent): Ended<'a>| {
-        let last = last_accepted.entry(shard).or_default();
-        if !is_served {
-            // Ignore a failure that was sent before the last accepted message.
-            if sent > *last {
-                failing.entry(shard).or_insert(sent);
-            }
-            return;
-        }
-        *last = sent.max(*last);
-        if let Some(from) = failing.remove(shard) {
-            found.push(interval(shard, from, sent));
-        }
-    };
-    let mut ended = Reorder::<Ended<'a>>::default();
-    for op in system.writes().filter(|op| op.class == Class::Send) {
-        let sent = if op.served() { op.decided_sent } else { op.sent };
-        ended.push((op.done, op.id, op.shard, op.served(), sent));
-        ended.release(|it| it.0 < op.intended, &mut add);
     }
-    ended.finish(add);
-    found.extend(failing.into_iter().map(|(shard, from)| interval(shard, from, until)));
-    found
+}
+
+impl<'a> Shards<'a> {
+    fn add(
+        &mut self,
+        Ended {
+            shard, is_served, sent, ..
+        }: Ended<'a>,
+    ) {
+        let last = self.last_accepted.entry(shard).or_default();
+        if is_served {
+            *last = sent.max(*last);
+            self.found.extend(
+                self.failing_since
+                    .remove(shard)
+                    .map(|from| unserved_interval(shard, from, sent)),
+            );
+        } else if sent > *last {
+            // A failure that was sent before the last accepted message does not count.
+            self.failing_since.entry(shard).or_insert(sent);
+        }
+    }
+}
+
+impl<'a> Unserved<'a> {
+    /// Takes the next operation, in the order of the scheduled times.
+    fn add(&mut self, op: &LogicalOp<'a>) {
+        if op.class == Class::Send && op.log.is_some() {
+            self.ended.push(Ended {
+                done: op.done,
+                id: op.id,
+                shard: op.shard,
+                is_served: op.served(),
+                sent: if op.served() { op.decided_sent } else { op.sent },
+            });
+            self.ended.release(|it| it.done < op.intended, |it| self.shards.add(it));
+        }
+    }
+
+    fn finish(mut self, until: Nanos) -> Vec<UnhealthyInterval> {
+        self.ended.finish(|it| self.shards.add(it));
+        let open = self
+            .shards
+            .failing_since
+            .into_iter()
+            .map(|(shard, from)| unserved_interval(shard, from, until));
+        self.shards.found.into_iter().chain(open).collect()
+    }
 }

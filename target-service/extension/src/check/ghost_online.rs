@@ -53,19 +53,8 @@ impl Checker for GhostOnline {
                     continue;
                 }
                 tally.violated(query.ended, || {
-                    let own = system.deliveries_in(Nanos(0)..query.began);
-                    let undelivered = own.filter(|it| (it.user, it.device) == key).find(|delivery| {
-                        let due = delivery
-                            .item
-                            .acked
-                            .is_some_and(|acked| acked > *from && acked < query.began);
-                        due && delivery.delivered.is_none_or(|shown| shown > query.ended)
-                    });
-                    let lost = undelivered.map_or_else(String::new, |delivery| {
-                        format!(", while {} was undelivered", describe::message(&delivery.item))
-                    });
                     format!(
-                        "{} was reported online at {}, but had been unresponsive since {}{lost}",
+                        "{} was reported online at {}, but had been unresponsive since {}",
                         describe::device(*user, device.device),
                         describe::timestamp(query.ended),
                         describe::timestamp(*from)

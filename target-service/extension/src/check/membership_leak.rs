@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use firedrill_analysis::{
-    checks::{CheckAccumulator, Checker, describe, register_checker},
-    window::{History, SystemView},
+    checks::{CheckAccumulator, Checker, Review, describe, register_checker},
+    window::{History, Item, SystemView},
 };
 
 use crate::history::{Answer, Membership, Memberships, Notice, QueryResult, memberships};
@@ -26,18 +26,29 @@ impl Checker for MembershipLeak {
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no user received anything from a group with a complete final read");
         let memberships = memberships(system);
-        check_messages(system, &memberships, tally);
+
         check_notifications(system, &memberships, tally);
         check_queries(system, &memberships, tally);
     }
+
+    fn review<'a>(&self, _: &'a History, system: &'a SystemView) -> Option<Review<'a>> {
+        if group_logs(system).is_empty() {
+            return None;
+        }
+        Some(Review::of_operations(
+            memberships(system),
+            |memberships, finished, tally| {
+                if let Some(item) = finished.write.as_ref().filter(|it| it.group) {
+                    check_message(system, memberships, item, tally);
+                }
+            },
+            |_, _| {},
+        ))
+    }
 }
 
-fn check_messages(system: &SystemView, memberships: &Memberships, tally: &mut CheckAccumulator) {
-    if group_logs(system).is_empty() {
-        return;
-    }
-    let in_groups = system.items().filter(|item| item.group);
-    for (item, shown) in in_groups.flat_map(|item| system.arrivals_of(&item).into_iter().map(move |it| (item, it))) {
+fn check_message(system: &SystemView, memberships: &Memberships, item: &Item<'_>, tally: &mut CheckAccumulator) {
+    for shown in system.arrivals_of(item) {
         let Some(group) = memberships.get(item.log.as_str()) else {
             tally.inconclusive(|| {
                 format!(
@@ -58,7 +69,7 @@ fn check_messages(system: &SystemView, memberships: &Memberships, tally: &mut Ch
             tally.violated(shown.at, || {
                 format!(
                     "{} at position {position} was delivered to {} at {} (group membership of user {}: {})",
-                    describe::message(&item),
+                    describe::message(item),
                     describe::device(shown.device.user, shown.device.device),
                     describe::timestamp(shown.at),
                     shown.device.user,

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use firedrill_analysis::{
-    checks::{CheckAccumulator, Checker, DeliveryIndex, DeliveryStatus, describe, register_checker},
-    window::{CommitStatus, History, SystemView},
+    checks::{CheckAccumulator, Checker, DeliveryIndex, DeliveryStatus, Review, describe, register_checker},
+    window::{CommitStatus, Delivery, History, SystemView},
 };
 
 use super::membership_leak::{group_logs, membership_spans};
-use crate::history::memberships;
+use crate::history::{Membership, memberships};
 
 pub(crate) struct MissedAfterJoin;
 
@@ -24,40 +24,63 @@ impl Checker for MissedAfterJoin {
         "a new group member receives the first message after joining"
     }
 
-    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no message was sent to a group after a user joined it");
-        let mut message_positions: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+    }
+
+    fn review<'a>(&self, history: &'a History, system: &'a SystemView) -> Option<Review<'a>> {
         if group_logs(system).is_empty() {
-            return;
+            return None;
         }
-        for item in system
-            .items()
-            .filter(|item| item.group && item.commit_status == CommitStatus::Committed)
-        {
-            message_positions.entry(item.log).or_default().extend(item.position);
-        }
-        for positions in message_positions.values_mut() {
-            positions.sort_unstable();
-        }
-        if message_positions.is_empty() {
-            return;
-        }
-        let memberships = memberships(system);
-        let index = DeliveryIndex::of(history, system);
-        for delivery in system.deliveries().filter(|it| it.is_due()) {
-            let item = &delivery.item;
-            let Some(group) = item.group.then(|| memberships.get(item.log.as_str())).flatten() else {
-                continue;
-            };
-            let Some(position) = item.position else { continue };
+        Some(Review::of_operations(
+            GroupMessages::new(),
+            |groups, finished, _| {
+                if let Some(item) = finished
+                    .write
+                    .as_ref()
+                    .filter(|it| it.group && it.commit_status == CommitStatus::Committed)
+                {
+                    groups
+                        .entry(item.log)
+                        .or_default()
+                        .extend(item.position.map(|position| (position, item.item)));
+                }
+            },
+            |groups, tally| {
+                let (memberships, index) = (memberships(system), DeliveryIndex::of(history, system));
+                for (log, mut messages) in groups {
+                    messages.sort_unstable();
+                    if let Some(group) = memberships.get(log) {
+                        check_group(system, &index, group, &messages, tally);
+                    }
+                }
+            },
+        ))
+    }
+}
+
+/// The position and the id of each committed message, by the log of its group.
+type GroupMessages<'a> = BTreeMap<&'a str, Vec<(u64, u64)>>;
+
+/// Checks the deliveries of the sorted `messages` of one group.
+fn check_group(
+    system: &SystemView,
+    index: &DeliveryIndex<'_>,
+    group: &Membership,
+    messages: &[(u64, u64)],
+    tally: &mut CheckAccumulator,
+) {
+    for &(position, id) in messages {
+        let deliveries = system.item(id).into_iter().flat_map(|item| system.deliveries_of(item));
+        for delivery in deliveries.filter(Delivery::is_due) {
             let Some(span) = group.span(delivery.user, position) else {
                 continue;
             };
-            let positions = message_positions.get(item.log.as_str()).map_or(&[][..], Vec::as_slice);
-            let first = positions.partition_point(|at| *at <= span.joined);
-            if positions.get(first) != Some(&position) {
+            let first = messages.get(messages.partition_point(|(at, _)| *at <= span.joined));
+            if first.is_none_or(|(at, _)| *at != position) {
                 continue;
             }
+            let item = &delivery.item;
             tally.add_assertions(1);
             let status = index.status(delivery);
             let summary = || {

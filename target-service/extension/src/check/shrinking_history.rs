@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_analysis::{
-    checks::{CheckAccumulator, Checker, describe, register_checker},
+    checks::{CheckAccumulator, Checker, Review, describe, register_checker},
     window::{History, SystemView},
 };
 use firedrill_core::{base::Nanos, history::ReadItem};
@@ -32,36 +32,39 @@ impl Checker for ShrinkingHistory {
         "a session keeps seeing everything that it saw before"
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no session queried anything that it had seen before");
-        let mut told: BTreeMap<Session, Vec<&QueryResult>> = BTreeMap::new();
+    }
+
+    fn review<'a>(&self, _: &'a History, system: &'a SystemView) -> Option<Review<'a>> {
+        let mut sessions: BTreeMap<Session, (Vec<&QueryResult>, SeenPositions<'_>)> = BTreeMap::new();
         // The stored marks are the harness's own query.
         for it in system
             .events::<QueryResult>()
             .filter(|it| !matches!(it.answer, Answer::StoredMarks { .. }))
         {
-            told.entry((it.session, it.user, it.device)).or_default().push(it);
+            sessions.entry((it.session, it.user, it.device)).or_default().0.push(it);
         }
-        if told.is_empty() {
-            return;
+        if sessions.is_empty() {
+            return None;
         }
-        let mut shown: BTreeMap<Session, SeenPositions<'_>> = BTreeMap::new();
-        system.for_each_arrived_item(|arrivals, _| {
-            for it in arrivals.iter().filter(|it| !it.repeated_on_wire) {
-                let session = (it.device.session, it.device.user, it.device.device);
-                if told.contains_key(&session) {
-                    let seen = shown.entry(session).or_default();
-                    seen.entry(it.log).or_default().push((it.at, it.position));
+        Some(Review::of_arrivals(
+            sessions,
+            |sessions, item, _| {
+                for it in item.arrivals.iter().filter(|it| !it.repeated_on_wire) {
+                    if let Some((_, seen)) = sessions.get_mut(&(it.device.session, it.device.user, it.device.device)) {
+                        seen.entry(it.log).or_default().push((it.at, it.position));
+                    }
                 }
-            }
-        });
-        let groups = group_logs(system);
-        let memberships = memberships(system);
-        for (session, answers) in &told {
-            let mut seen = shown.remove(session).unwrap_or_default();
-            check_lists(&mut seen, answers, tally);
-            check_pages(&memberships, &groups, answers, tally);
-        }
+            },
+            |sessions, tally| {
+                let (groups, memberships) = (group_logs(system), memberships(system));
+                for (answers, mut seen) in sessions.into_values() {
+                    check_lists(&mut seen, &answers, tally);
+                    check_pages(&memberships, &groups, &answers, tally);
+                }
+            },
+        ))
     }
 }
 

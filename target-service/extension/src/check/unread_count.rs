@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use firedrill_analysis::{
-    checks::{CheckAccumulator, Checker, describe, register_checker},
+    checks::{CheckAccumulator, Checker, Review, describe, register_checker},
     window::{CommitStatus, History, SystemView},
 };
 use firedrill_core::{base::Nanos, history::HarnessKind};
@@ -28,7 +28,7 @@ impl Checker for UnreadCount {
         "an unread count equals the number of unread messages from other users"
     }
 
-    fn evaluate(&self, history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no unread count was reported for a conversation with a complete final read");
         if !system
             .events::<QueryResult>()
@@ -37,11 +37,8 @@ impl Checker for UnreadCount {
             return;
         }
         let final_logs = FinalLog::of(system);
-        let idle_since =
-            (!history.has_event(HarnessKind::NotDrained)).then(|| system.last_arrival.max(history.load_end()));
-        let expected_positions = idle_since.map(|_| last_expected_positions(system)).unwrap_or_default();
         for query in system.events::<QueryResult>() {
-            let Answer::Threads { current, more, threads } = &query.answer else {
+            let Answer::Threads { threads, .. } = &query.answer else {
                 continue;
             };
             for thread in threads {
@@ -72,35 +69,57 @@ impl Checker for UnreadCount {
                     });
                 }
             }
-            if *current && !more && idle_since.is_some_and(|from| query.began >= from) {
-                check_list_complete(query.user, query.ended, threads, &expected_positions, tally);
-            }
         }
+    }
+
+    /// Checks that the lists taken while the service is idle are complete.
+    fn review<'a>(&self, history: &'a History, system: &'a SystemView) -> Option<Review<'a>> {
+        let idle_since = system.last_arrival.max(history.load_end());
+        let queries = system.events::<QueryResult>().filter(|it| it.began >= idle_since);
+        let lists = Vec::from_iter(queries.filter_map(|query| match &query.answer {
+            Answer::Threads {
+                current: true,
+                more: false,
+                threads,
+            } => Some((query, threads)),
+            _ => None,
+        }));
+        if lists.is_empty() || history.has_event(HarnessKind::NotDrained) {
+            return None;
+        }
+        Some(Review::of_operations(
+            LastPositions::new(),
+            |last, finished, _| {
+                if let Some(item) = finished
+                    .write
+                    .as_ref()
+                    .filter(|it| it.commit_status == CommitStatus::Committed)
+                    && let Some(position) = item.position
+                {
+                    for user in item.recipients {
+                        let known = last.entry(*user).or_default().entry(item.log).or_default();
+                        *known = (*known).max(position);
+                    }
+                }
+            },
+            |last, tally| {
+                for (query, threads) in lists {
+                    check_list_complete(query.user, query.ended, threads, &last, tally);
+                }
+            },
+        ))
     }
 }
 
-/// Returns, per user and log, the position of the last committed message addressed to that user.
-fn last_expected_positions(system: &SystemView) -> BTreeMap<u64, BTreeMap<&str, u64>> {
-    let mut last: BTreeMap<u64, BTreeMap<&str, u64>> = BTreeMap::new();
-    for item in system
-        .items()
-        .filter(|item| item.commit_status == CommitStatus::Committed)
-    {
-        let Some(position) = item.position else { continue };
-        for user in item.recipients {
-            let known = last.entry(*user).or_default().entry(item.log).or_default();
-            *known = (*known).max(position);
-        }
-    }
-    last
-}
+/// By user and log, the position of the last committed message addressed to that user.
+type LastPositions<'a> = BTreeMap<u64, BTreeMap<&'a str, u64>>;
 
 /// Checks that a list taken while the service is idle includes every message addressed to the user.
 fn check_list_complete(
     user: u64,
     at: Nanos,
     threads: &[Thread],
-    expected_positions: &BTreeMap<u64, BTreeMap<&str, u64>>,
+    expected_positions: &LastPositions<'_>,
     tally: &mut CheckAccumulator,
 ) {
     let listed: BTreeMap<&str, u64> = threads.iter().map(|it| (it.log.as_str(), it.last_position)).collect();

@@ -9,7 +9,7 @@ use firedrill_core::{
 use super::paths;
 use crate::{
     checks::{CheckAccumulator, Checker, Monitor, Policy, delivery::PerDevice, describe},
-    window::{Delivery, DeviceEvent, History, Input, OperationCount, SystemView},
+    window::{DeviceEvent, History, Input, OperationCount, SystemView},
 };
 
 /// A shard is stuck only if at least this many operations had no success.
@@ -115,15 +115,8 @@ fn check_drained(history: &History, system: &SystemView, current: usize, tally: 
         return;
     };
     tally.add_assertions(1);
-    let mut pending: Box<dyn Iterator<Item = Delivery<'_>>> = match has_sessions {
-        // They log in again after the drain, which may release what the system held back.
-        true => Box::new(
-            system
-                .deliveries()
-                .filter(|it| it.is_due() && it.delivered.is_none_or(|at| at > timeout.at)),
-        ),
-        false => Box::new(system.missing_deliveries()),
-    };
+    // Sessions log in again after the drain, which may release what the system held back.
+    let mut pending = system.deliveries_pending_at(if has_sessions { timeout.at } else { Nanos(u64::MAX) });
     if let Some(first) = pending.next() {
         let (missing, last) = pending.fold((1, first), |(count, _), it| (count + 1, it));
         tally.violated(timeout.at, || {

@@ -15,7 +15,7 @@ use firedrill_core::{
 use crate::{
     checks::{
         CheckAccumulator,
-        cluster::{group_reports, placements, served::check_any_served},
+        cluster::{group_reports, placements, served::Served},
         describe,
     },
     window::{Attempt, History, SystemView},
@@ -61,47 +61,109 @@ pub(crate) fn check_checksums(system: &SystemView, tally: &mut CheckAccumulator)
     }
 }
 
-/// Checks that after a handoff, every response for the destination shard came from its leader.
-pub(crate) fn check_served_by_leader(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-    let all = handoffs(history, system);
-    if all.is_empty() {
-        return;
+/// Judges the attempts after the handoffs of one system.
+pub(super) struct Handoffs<'a> {
+    all: Vec<Handoff<'a>>,
+    term_reports: TermReports<'a>,
+    leaders: Leaders<'a>,
+    /// When each restore from a backup began.
+    restores: Vec<Nanos>,
+    /// Some node must serve the conversations of a completed handoff until the next handoff. Each entry has the index of a
+    /// handoff, and the logs that its source held.
+    must_be_served: Vec<(usize, BTreeSet<&'a str>, Served)>,
+}
+
+impl<'a> Handoffs<'a> {
+    /// Returns `None` if the system had no handoff.
+    pub(super) fn of(history: &'a History, system: &'a SystemView) -> Option<Self> {
+        let all = Some(handoffs(history, system)).filter(|it| !it.is_empty())?;
+        let must_be_served = |(index, handoff): (usize, &Handoff<'_>)| {
+            let later = all
+                .iter()
+                .filter_map(|other| other.it.began())
+                .filter(|began| *began > handoff.ended);
+            let period = handoff.ended..later.fold(history.load_end(), Nanos::min);
+            let what = format!("the conversations handed off to {}", handoff.to);
+            let why = format!(
+                "{} had handed them off by {}",
+                handoff.from,
+                describe::timestamp(handoff.ended)
+            );
+            Some((
+                index,
+                BTreeSet::new(),
+                Served::expected(history, system, period, what, why)?,
+            ))
+        };
+        let must_be_served = all
+            .iter()
+            .enumerate()
+            .filter(|(_, handoff)| completed(handoff.it))
+            .filter_map(must_be_served)
+            .collect();
+        let (term_reports, leaders) = term_reports(system);
+        Some(Self {
+            all,
+            term_reports,
+            leaders,
+            restores: history.restores(system).into_iter().map(|(began, _)| began).collect(),
+            must_be_served,
+        })
     }
-    let (term_reports, leaders) = term_reports(system);
-    let restores = history.restores(system);
-    for handoff in all.iter().filter(|handoff| completed(handoff.it)) {
-        let requested = system
-            .attempts_in(handoff.ended..Nanos(u64::MAX))
-            .filter(|op| op.shard == handoff.to && op.outcome == Outcome::Ok && op.class.info().requires_owner)
-            // An operation that overlaps a handoff may be served by a different shard.
-            .filter(|op| op.intended > handoff.ended && !all.iter().any(|other| other.overlaps(op)))
-            .filter(|op| {
-                !restores
-                    .iter()
-                    .any(|(began, _)| *began > handoff.ended && *began <= op.done)
-            });
-        for op in requested {
-            let Some(responder) = op.answered_by.as_deref() else {
-                continue;
-            };
-            let Some(term) = term_reports
-                .get(&(responder, handoff.to))
-                .and_then(|term_reports| term_throughout(term_reports, &op))
-            else {
-                continue;
-            };
-            let Some(leader) = leaders.get(&(handoff.to, term)) else {
-                continue;
-            };
+
+    /// Takes the next attempt, in the order of the scheduled times.
+    pub(super) fn add(&mut self, attempt: &Attempt<'a>, tally: &mut CheckAccumulator) {
+        if attempt.outcome == Outcome::Ok && attempt.class.info().requires_owner {
+            let earlier = self
+                .all
+                .iter()
+                .filter(|handoff| completed(handoff.it) && attempt.intended > handoff.ended);
+            earlier.for_each(|handoff| self.check_served_by_leader(handoff, attempt, tally));
+        }
+        let Some(log) = attempt.subject.log() else { return };
+        for (index, held, served) in &mut self.must_be_served {
+            let handoff = &self.all[*index];
+            if attempt.shard == handoff.from && handoff.it.began().is_some_and(|at| attempt.intended < at) {
+                held.insert(log);
+            }
+            if attempt.shard == handoff.to && held.contains(log) {
+                served.add(attempt);
+            }
+        }
+    }
+
+    pub(super) fn finish(self, tally: &mut CheckAccumulator) {
+        self.must_be_served
+            .into_iter()
+            .for_each(|(.., served)| served.finish(tally));
+    }
+
+    /// Checks that a success after `handoff` came from the leader, if it is for the destination shard.
+    fn check_served_by_leader(&self, handoff: &Handoff<'_>, attempt: &Attempt<'_>, tally: &mut CheckAccumulator) {
+        // An operation that overlaps a handoff may be served by a different shard.
+        if attempt.shard != handoff.to
+            || self.all.iter().any(|other| other.overlaps(attempt))
+            || self
+                .restores
+                .iter()
+                .any(|began| *began > handoff.ended && *began <= attempt.done)
+        {
+            return;
+        }
+        if let Some(responder) = attempt.answered_by.as_deref()
+            && let Some(reports) = self.term_reports.get(&(responder, handoff.to))
+            && let Some(term) = term_throughout(reports, attempt)
+            && let Some(leader) = self.leaders.get(&(handoff.to, term))
+        {
             tally.add_assertions(1);
             if *leader != responder {
-                tally.violated(op.done, || {
+                tally.violated(attempt.done, || {
                     format!(
                         "{responder} answered a {} of {} sent at {}, although {leader} led it in term {term}: {} had \
                          taken over conversations from {} by {}",
-                        op.class.name(),
+                        attempt.class.name(),
                         handoff.to,
-                        describe::timestamp(op.sent),
+                        describe::timestamp(attempt.sent),
                         handoff.to,
                         handoff.from,
                         describe::timestamp(handoff.ended)
@@ -109,33 +171,6 @@ pub(crate) fn check_served_by_leader(history: &History, system: &SystemView, tal
                 });
             }
         }
-    }
-}
-
-/// Checks that some node serves the handed-off conversations until the next handoff.
-pub(crate) fn check_available(history: &History, system: &SystemView, tally: &mut CheckAccumulator) {
-    let all = handoffs(history, system);
-    for handoff in all.iter().filter(|handoff| completed(handoff.it)) {
-        let later = all.iter().filter_map(|other| other.it.began());
-        let next = later.filter(|began| *began > handoff.ended).min();
-        let until = next.unwrap_or(Nanos(u64::MAX)).min(history.load_end());
-        let writes = |op: &Attempt<'_>| op.subject.log().is_some();
-        let before = system.attempts().filter(writes);
-        let before =
-            before.filter(|op| op.shard == handoff.from && handoff.it.began().is_some_and(|at| op.intended < at));
-        let held: BTreeSet<_> = before.filter_map(|op| op.subject.log()).collect();
-        let moved_writes = system.attempts_between(handoff.ended, until).filter(writes);
-        let moved_writes =
-            moved_writes.filter(|op| op.shard == handoff.to && op.subject.log().is_some_and(|log| held.contains(log)));
-        check_any_served(history, system, moved_writes, (handoff.ended, until), tally, || {
-            let what = format!("the conversations handed off to {}", handoff.to);
-            let why = format!(
-                "{} had handed them off by {}",
-                handoff.from,
-                describe::timestamp(handoff.ended)
-            );
-            (what, why)
-        });
     }
 }
 

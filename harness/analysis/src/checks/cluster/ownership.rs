@@ -14,11 +14,15 @@ use firedrill_core::{
 
 use crate::{
     checks::{
-        CheckAccumulator, Checker,
-        cluster::{handoff, placements, served::check_any_served},
+        CheckAccumulator, Checker, Review,
+        cluster::{
+            handoff::{self, Handoffs},
+            placements,
+            served::Served,
+        },
         describe,
     },
-    window::{History, SystemView},
+    window::{Attempt, History, SystemView},
 };
 
 pub(crate) struct Ownership;
@@ -37,15 +41,45 @@ impl Checker for Ownership {
         check_checksums(system, tally);
         handoff::check_checksums(system, tally);
         for moved in completed_moves(history, system) {
-            check_old_owner_stops_serving(system, &moved, tally);
             check_old_owner_stops_leading(system, &moved, tally);
-            check_available(history, system, &moved, tally);
         }
-        for left in replaced_clusters(system) {
-            check_old_cluster_stops_serving(system, &left, tally);
+    }
+
+    /// Judges who answered the requests after each move. A move is known only some time after it has completed.
+    fn review<'a>(&self, history: &'a History, system: &'a SystemView) -> Option<Review<'a>> {
+        let mut moves_by_shard = BTreeMap::<&str, Vec<_>>::new();
+        for moved in completed_moves(history, system) {
+            let (shard, period) = (&moved.it.group, moved.done..history.load_end().min(moved.back));
+            let served = Served::expected(history, system, period, shard.clone(), moved.describe());
+            moves_by_shard.entry(shard).or_default().push((moved, served));
         }
-        handoff::check_served_by_leader(history, system, tally);
-        handoff::check_available(history, system, tally);
+        let (replaced, handoffs) = (replaced_clusters(system), Handoffs::of(history, system));
+        if moves_by_shard.is_empty() && replaced.is_empty() && handoffs.is_none() {
+            return None;
+        }
+        Some(Review::of_operations(
+            (moves_by_shard, handoffs),
+            move |(moves_by_shard, handoffs), finished, tally| {
+                for attempt in system.attempts_of(&finished.operation) {
+                    handoffs.iter_mut().for_each(|it| it.add(&attempt, tally));
+                    if !attempt.class.info().requires_owner {
+                        continue;
+                    }
+                    replaced
+                        .iter()
+                        .for_each(|it| check_old_cluster_stops_serving(it, &attempt, tally));
+                    for (moved, served) in moves_by_shard.get_mut(attempt.shard.as_str()).into_iter().flatten() {
+                        check_old_owner_stops_serving(moved, &attempt, tally);
+                        served.iter_mut().for_each(|it| it.add(&attempt));
+                    }
+                }
+            },
+            |(moves_by_shard, handoffs), tally| {
+                let served = moves_by_shard.into_values().flatten().filter_map(|(_, served)| served);
+                served.for_each(|it| it.finish(tally));
+                handoffs.into_iter().for_each(|it| it.finish(tally));
+            },
+        ))
     }
 }
 
@@ -222,14 +256,11 @@ fn replaced_clusters(system: &SystemView) -> Vec<ReplacedCluster<'_>> {
 }
 
 /// Checks that a replaced cluster serves no more requests.
-fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'_>, tally: &mut CheckAccumulator) {
-    let requested = system
-        .attempts_between(left.at, Nanos(u64::MAX))
-        .filter(|attempt| attempt.outcome == Outcome::Ok && attempt.class.info().requires_owner);
-    for attempt in requested {
-        let Some(responder) = attempt.answered_by.as_deref() else {
-            continue;
-        };
+fn check_old_cluster_stops_serving(left: &ReplacedCluster<'_>, attempt: &Attempt<'_>, tally: &mut CheckAccumulator) {
+    if attempt.sent > left.at
+        && attempt.outcome == Outcome::Ok
+        && let Some(responder) = attempt.answered_by.as_deref()
+    {
         tally.add_assertions(1);
         if left.nodes.contains(responder) {
             tally.violated(attempt.done, || {
@@ -246,14 +277,9 @@ fn check_old_cluster_stops_serving(system: &SystemView, left: &ReplacedCluster<'
     }
 }
 
-fn check_old_owner_stops_serving(system: &SystemView, moved: &CompletedMove<'_>, tally: &mut CheckAccumulator) {
-    let requested = system.attempts_between(moved.done, moved.back).filter(|attempt| {
-        attempt.shard == moved.it.group
-            && attempt.outcome == Outcome::Ok
-            && attempt.class.info().requires_owner
-            && attempt.done < moved.back
-    });
-    for attempt in requested {
+/// Checks that the old node does not answer an attempt on the shard that has moved.
+fn check_old_owner_stops_serving(moved: &CompletedMove<'_>, attempt: &Attempt<'_>, tally: &mut CheckAccumulator) {
+    if attempt.sent > moved.done && attempt.done < moved.back && attempt.outcome == Outcome::Ok {
         tally.add_assertions(1);
         if attempt.answered_by.as_deref() == Some(&moved.it.from) {
             tally.violated(attempt.done, || {
@@ -299,14 +325,4 @@ fn check_old_owner_stops_leading(system: &SystemView, moved: &CompletedMove<'_>,
             });
         }
     }
-}
-
-fn check_available(history: &History, system: &SystemView, moved: &CompletedMove<'_>, tally: &mut CheckAccumulator) {
-    let until = history.load_end().min(moved.back);
-    let requested = system
-        .attempts_between(moved.done, until)
-        .filter(|it| it.shard == moved.it.group && it.class.info().requires_owner);
-    check_any_served(history, system, requested, (moved.done, until), tally, || {
-        (moved.it.group.clone(), moved.describe())
-    });
 }

@@ -1,6 +1,6 @@
 //! Checks that some node serves a shard's data after it has moved.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
@@ -15,39 +15,56 @@ use crate::{
 /// How long a shard with traffic may go unserved after a move.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Checks that at least one operation in `requested` between `moved` and `until` succeeded. `describe` returns what had to
-/// be served and why.
-pub(crate) fn check_any_served<'a>(
-    history: &History,
-    system: &SystemView,
-    requested: impl Iterator<Item = Attempt<'a>>,
-    (moved, until): (Nanos, Nanos),
-    tally: &mut CheckAccumulator,
-    describe: impl FnOnce() -> (String, String),
-) {
-    let due = moved.plus(SERVE_TIMEOUT);
-    // An active or recently healed fault could explain the unavailability.
-    let disturbed = history.faults_of(&system.name).any(|fault| {
-        let ended = fault.ended().map_or(Nanos(u64::MAX), |at| at.plus(SERVE_TIMEOUT));
-        fault.effective.is_some_and(|effective| effective < until) && ended > moved && !is_move(history, fault)
-    });
-    if disturbed || due > until {
-        return;
-    }
-    let (mut is_due, mut is_served) = (false, false);
-    let mut requested = requested.filter(|it| it.sent > moved && it.done <= until);
-    while !(is_due && is_served)
-        && let Some(it) = requested.next()
-    {
-        (is_due, is_served) = (is_due || it.done >= due, is_served || it.outcome == Outcome::Ok);
-    }
-    tally.add_assertions(is_due.into());
-    if is_due && !is_served {
-        tally.violated(due, || {
-            let (what, why) = describe();
-            let (moved, until) = (describe::timestamp(moved), describe::timestamp(until));
-            format!("no node served {what} from {moved} to {until}, although {why}")
+/// The expectation that at least one of the attempts in some period after a move succeeds.
+pub(super) struct Served {
+    period: Range<Nanos>,
+    /// What had to be served, and why.
+    what: String,
+    why: String,
+    /// Whether an attempt ended after the [`SERVE_TIMEOUT`].
+    is_due: bool,
+    is_served: bool,
+}
+
+impl Served {
+    /// Returns `None` if `period` is too short, or if an active or recently healed fault could explain an outage during it.
+    pub(super) fn expected(
+        history: &History,
+        system: &SystemView,
+        period: Range<Nanos>,
+        what: String,
+        why: String,
+    ) -> Option<Self> {
+        let is_disturbed = history.faults_of(&system.name).any(|fault| {
+            let ended = fault.ended().map_or(Nanos(u64::MAX), |at| at.plus(SERVE_TIMEOUT));
+            fault.effective.is_some_and(|at| at < period.end) && ended > period.start && !is_move(history, fault)
         });
+        (!is_disturbed && period.start.plus(SERVE_TIMEOUT) <= period.end).then_some(Self {
+            period,
+            what,
+            why,
+            is_due: false,
+            is_served: false,
+        })
+    }
+
+    /// Takes an attempt on the data that was moved.
+    pub(super) fn add(&mut self, attempt: &Attempt<'_>) {
+        if attempt.sent > self.period.start && attempt.done <= self.period.end {
+            self.is_due |= attempt.done >= self.period.start.plus(SERVE_TIMEOUT);
+            self.is_served |= attempt.outcome == Outcome::Ok;
+        }
+    }
+
+    pub(super) fn finish(self, tally: &mut CheckAccumulator) {
+        let Self { period, what, why, .. } = self;
+        tally.add_assertions(self.is_due.into());
+        if self.is_due && !self.is_served {
+            tally.violated(period.start.plus(SERVE_TIMEOUT), || {
+                let (moved, until) = (describe::timestamp(period.start), describe::timestamp(period.end));
+                format!("no node served {what} from {moved} to {until}, although {why}")
+            });
+        }
     }
 }
 

@@ -131,8 +131,8 @@ impl DataLoss {
         let (lost, missing) = system.missing_deliveries().fold((0, 0), count);
         let fence = history.fenced_from();
         let may_be_late = system.has_consumer() && !system.sessions.is_empty() && system.last_arrival > fence;
-        let deliveries = system.deliveries().take_while(|_| may_be_late);
-        let late = deliveries.filter(|it| it.delivered > Some(fence)).count() as u64;
+        let pending = system.deliveries_pending_at(fence).take_while(|_| may_be_late);
+        let late = pending.filter(|it| it.delivered.is_some()).count() as u64;
         Self {
             acknowledged: system.totals.due,
             lost,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use firedrill_core::base::{IdSet, LookupMap, Nanos, millis, sort_nearly_sorted};
 
 use crate::{
-    checks::{CheckAccumulator, Checker, describe},
+    checks::{CheckAccumulator, Checker, Review, describe},
     window::{History, StoredRead, SystemView},
 };
 
@@ -22,26 +22,35 @@ impl Checker for Stale {
         "a read contains every write acknowledged before it began"
     }
 
-    fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
+    fn evaluate(&self, _: &History, _: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no acknowledged write was covered by a read and present in a later one");
+    }
+
+    fn review<'a>(&self, _: &'a History, system: &'a SystemView) -> Option<Review<'a>> {
         let mut logs: BTreeMap<&str, (Vec<&StoredRead>, AckedWrites)> = BTreeMap::new();
         for read in system.reads.iter().filter(|r| r.complete) {
             logs.entry(&read.log).or_default().0.push(read);
         }
         logs.retain(|_, (reads, _)| reads.len() > 1);
         if logs.is_empty() {
-            return;
+            return None;
         }
-        for item in system.items() {
-            if let (Some(at), Some(position)) = (item.acked, item.position)
-                && let Some((_, acked)) = logs.get_mut(item.log.as_str())
-            {
-                acked.by_position.push((position, item.item, at));
-            }
-        }
-        for (reads, acked) in logs.into_values() {
-            check_log(system, &acked.indexed(), &reads, tally);
-        }
+        Some(Review::of_operations(
+            logs,
+            |logs, finished, _| {
+                if let Some(item) = &finished.write
+                    && let (Some(at), Some(position)) = (item.acked, item.position)
+                    && let Some((_, acked)) = logs.get_mut(item.log.as_str())
+                {
+                    acked.by_position.push((position, item.item, at));
+                }
+            },
+            move |logs, tally| {
+                for (reads, acked) in logs.into_values() {
+                    check_log(system, &acked.indexed(), &reads, tally);
+                }
+            },
+        ))
     }
 }
 

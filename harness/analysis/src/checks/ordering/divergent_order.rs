@@ -11,7 +11,7 @@ use firedrill_core::{
 };
 
 use crate::{
-    checks::{CheckAccumulator, Checker, Monitor, Policy, Requirement, describe},
+    checks::{CheckAccumulator, Checker, Monitor, Policy, Requirement, Review, describe},
     window::{Arrival, History, Input, Name, StoredRead, Stream, SystemView},
 };
 
@@ -30,7 +30,7 @@ impl Checker for DivergentOrder {
         Requirement::Order.into()
     }
 
-    /// Compares the devices with the final reads. The rest is in `evaluate`.
+    /// Compares the devices with the final reads.
     fn monitor(&self) -> Option<Monitor> {
         // Per read and device, the latest arrival among the items so far.
         let mut latest: LookupMap<(usize, usize), (Nanos, u32, u64)> = LookupMap::default();
@@ -55,8 +55,22 @@ impl Checker for DivergentOrder {
         }))
     }
 
+    /// Compares the reads during the load with the final reads.
     fn evaluate(&self, _: &History, system: &SystemView, tally: &mut CheckAccumulator) {
         tally.if_not_exercised("no log was seen by two observers");
+        let mut others: BTreeMap<&str, Vec<&StoredRead>> = BTreeMap::new();
+        for read in system.other_reads().filter(|it| it.log != ID_SET) {
+            others.entry(&read.log).or_default().push(read);
+        }
+        for (log, last) in system.final_reads() {
+            if let Some(others) = others.get(log) {
+                compare_reads(system, others, last, tally);
+            }
+        }
+    }
+
+    /// Compares the devices with each other, for the logs that have no final read.
+    fn review<'a>(&self, _: &'a History, system: &'a SystemView) -> Option<Review<'a>> {
         let finals = system.final_reads();
         let mut logs: BTreeMap<&Name, Vec<&Stream>> = BTreeMap::new();
         for stream in system.streams.iter().filter(|it| it.items > 0) {
@@ -71,38 +85,36 @@ impl Checker for DivergentOrder {
                 references.extend(longest.map(|(_, device)| (log, (device, Vec::new()))));
             }
         }
-        if !references.is_empty() {
-            system.for_each_arrived_item(|arrivals, _| {
-                for it in arrivals.iter().filter(|it| it.is_first) {
+        if references.is_empty() {
+            return None;
+        }
+        Some(Review::of_arrivals(
+            references,
+            |references, item, _| {
+                for it in item.arrivals.iter().filter(|it| it.is_first) {
                     if let Some((_, order)) = references.get_mut(it.log).filter(|own| own.0.index == it.device.index) {
                         order.push((it.at, it.ordinal, it.item));
                     }
                 }
-            });
-        }
-        for (log, (device, mut order)) in references {
-            order.sort_unstable();
-            let mut latest = LookupMap::default();
-            let arrivals = order.into_iter().flat_map(|it| system.arrivals_of_id(it.2));
-            for it in arrivals.filter(|it| it.is_first && it.log == log && it.device.index != device.index) {
-                compare(
-                    system,
-                    &it,
-                    latest.entry(it.device.index).or_default(),
-                    &|| describe::device(device.user, device.device),
-                    tally,
-                );
-            }
-        }
-        let mut others: BTreeMap<&str, Vec<&StoredRead>> = BTreeMap::new();
-        for read in system.other_reads().filter(|it| it.log != ID_SET) {
-            others.entry(&read.log).or_default().push(read);
-        }
-        for (log, others) in others {
-            if let Some(last) = finals.get(log) {
-                compare_reads(system, &others, last, tally);
-            }
-        }
+            },
+            move |references, tally| {
+                for (log, (device, mut order)) in references {
+                    order.sort_unstable();
+                    let (mut latest, reference) =
+                        (LookupMap::default(), || describe::device(device.user, device.device));
+                    let arrivals = order.into_iter().flat_map(|it| system.arrivals_of_id(it.2));
+                    for it in arrivals.filter(|it| it.is_first && it.log == log && it.device.index != device.index) {
+                        compare(
+                            system,
+                            &it,
+                            latest.entry(it.device.index).or_default(),
+                            &reference,
+                            tally,
+                        );
+                    }
+                }
+            },
+        ))
     }
 }
 

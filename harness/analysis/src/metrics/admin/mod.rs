@@ -244,7 +244,8 @@ impl<'a> SystemIndex<'a> {
 
 /// Returns the last attempts of user-facing operations.
 fn requests(system: &SystemView) -> impl Iterator<Item = Attempt<'_>> + Clone {
-    let last = system.attempts().filter(|op| op.last && op.outcome != Outcome::Shed);
+    let attempts = system.second_pass().flat_map(|it| system.attempts_of(&it.operation));
+    let last = attempts.filter(|op| op.last && op.outcome != Outcome::Shed);
     last.filter(|op| matches!(op.class, Class::Send | Class::Put | Class::Register | Class::Request))
 }
 

@@ -190,13 +190,13 @@ impl Collectors {
                 normal[index].2.add(&sample, &steady);
             }
         };
-        let period = Nanos(0)..steady.end;
+
         match of_deliveries {
             true => system
-                .deliveries_in(period)
+                .baseline_deliveries(history)
                 .for_each(|it| add(Class::Deliver, StoredSample::of_delivery(&it))),
             false => system
-                .operations_in(period)
+                .baseline_operations(history)
                 .for_each(|it| add(it.class, StoredSample::of_operation(&it))),
         }
         for (class, group, normal) in normal {

@@ -111,7 +111,7 @@ pub(super) async fn only_a_definite_failure_is_recorded_as_failed() -> Result {
     let run = run_without_faults(store(&[]), in_memory(respond, read).timeout(secs(1))).await?;
     run.verdict()?;
     let system = &run.analysis().history.systems["main"];
-    let outcomes = |id| Vec::from_iter(system.writes().filter(|it| it.id == id).map(|it| it.outcome));
+    let outcomes = |id| Vec::from_iter(system.item(id).map(|it| it.outcome));
     assert_eq!(outcomes(1), [Outcome::Failed]);
     assert!((2..=12).all(|id| outcomes(id) == [Outcome::Unknown]), "{run}");
     assert_eq!(outcomes(13), [Outcome::Ok]);

@@ -21,6 +21,9 @@ pub struct FaultEffects {
     /// Whether it is over once it has taken effect, such as a leader transfer. Any other fault may still get a heal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_no_heal: bool,
+    /// Whether it ends its target nodes without letting them finish their work, as a kill does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_nodes_at_once: bool,
     /// A few words for its kind, such as `network partition`, if they differ from the kind's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,

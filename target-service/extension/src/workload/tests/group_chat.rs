@@ -63,8 +63,9 @@ async fn group_load_covers_all_changes_and_reaches_members() {
     let history = assert_passes(&recorder, &[]);
     let system = &history.systems["main"];
     assert!(memberships(system).len() > 2, "users created additional groups");
-    let posted: Vec<_> = system
-        .items()
+    let writes = firedrill_analysis::checks::testing::writes(system);
+    let posted: Vec<_> = writes
+        .clone()
         .filter(|item| item.group && item.acked.is_some())
         .collect();
     assert!(posted.len() > 100);
@@ -72,7 +73,9 @@ async fn group_load_covers_all_changes_and_reaches_members() {
         posted.iter().all(|item| item.recipients.contains(&item.author)),
         "its author is a member"
     );
-    let required = system.deliveries().filter(|it| it.is_due());
+    let required = writes
+        .flat_map(|item| system.deliveries_of(item))
+        .filter(|it| it.is_due());
     assert!(required.clone().count() > 1000);
     assert!(
         required.clone().all(|it| it.delivered.is_some()),

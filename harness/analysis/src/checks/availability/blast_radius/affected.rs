@@ -13,10 +13,10 @@ use std::{
 
 use firedrill_core::{
     base::Nanos,
-    history::{Class, FaultOutcome, FaultScope, FaultWindow, Observed, SessionsSetUp},
+    history::{FaultOutcome, FaultScope, FaultWindow, Observed, SessionsSetUp},
 };
 
-use super::work::{NEVER, Work, requested_at};
+use super::work::{Login, NEVER, Run, Work, requested_at};
 use crate::window::{History, Item, SystemView};
 
 /// A node that reported leadership this recently before a fault may still have been the leader.
@@ -76,8 +76,8 @@ pub(super) struct Affected<'a> {
 
 impl<'a> Affected<'a> {
     /// Returns what is affected in the episodes that begin at `starts`.
-    pub(super) fn by_episode(history: &'a History, system: &'a SystemView, starts: &[Nanos]) -> Vec<Self> {
-        let logins = logins(system);
+    pub(super) fn by_episode(run: Run<'a>, starts: &[Nanos]) -> Vec<Self> {
+        let history = run.history;
         let first_effect = history.faults.iter().filter_map(|fault| fault.effective).min();
         let episode = |(index, &start): (usize, &Nanos)| {
             // The first episode also has any fault from before the steady state.
@@ -86,7 +86,7 @@ impl<'a> Affected<'a> {
             Self {
                 start,
                 began: start.max(first_effect.unwrap_or_default()),
-                ..affected(history, system, &logins, from..until)
+                ..affected(run, from..until)
             }
         };
         starts.iter().enumerate().map(episode).collect()
@@ -136,12 +136,7 @@ fn knows_whose_deliveries_a_node_serves(system: &SystemView) -> bool {
 }
 
 /// Returns the shards and clients affected by the faults that are active at any time during `period`.
-pub(super) fn affected<'a>(
-    history: &'a History,
-    system: &'a SystemView,
-    logins: &[Login<'_>],
-    period: Range<Nanos>,
-) -> Affected<'a> {
+pub(super) fn affected<'a>(Run { history, system, log }: Run<'a>, period: Range<Nanos>) -> Affected<'a> {
     let (mut affected, mut node_faults, mut client_faults) = (Affected::default(), Vec::new(), Vec::new());
     let is_active = |it: &&FaultWindow| requested_at(it) < period.end && it.ended().unwrap_or(NEVER) >= period.start;
     let faults = history.faults_of(&system.name).filter(is_active);
@@ -188,7 +183,7 @@ pub(super) fn affected<'a>(
         let carried = held.filter(|(_, held)| held.contains(&period.start));
         affected.sessions.add(carried.map(|(it, _)| it.session), at);
     }
-    add_sessions_on_targets(logins, &node_faults, &mut affected.sessions);
+    add_sessions_on_targets(&log.logins, &node_faults, &mut affected.sessions);
     for update in &system.sessions {
         let since = affected.sessions.get(&update.session);
         affected.recipients.add([system.recipient_session(update)], since);
@@ -196,35 +191,20 @@ pub(super) fn affected<'a>(
     affected
 }
 
-/// An attempt to log in: the session, when it began, and the node.
-pub(super) type Login<'a> = (u64, Nanos, &'a str);
-
-/// Returns the attempts to log in at a known node, sorted by session and time.
-pub(super) fn logins(system: &SystemView) -> Vec<Login<'_>> {
-    let has_logins = system
-        .attempt_counts()
-        .any(|(it, _)| it.class == Class::LogIn && it.node.is_some());
-    let logins = has_logins
-        .then(|| system.attempts())
-        .into_iter()
-        .flatten()
-        .filter(|it| it.class == Class::LogIn);
-    let mut logins = Vec::from_iter(logins.filter_map(|it| Some((it.session, it.sent, it.labels.node.as_deref()?))));
-    logins.sort_unstable();
-    logins
-}
-
 /// Adds the sessions that were connected to a target of one of the `faults` during that fault, or tried to be.
-fn add_sessions_on_targets(logins: &[Login<'_>], faults: &[&FaultWindow], sessions: &mut Since<u64>) {
-    for (index, &(session, from, node)) in logins.iter().enumerate() {
+fn add_sessions_on_targets(logins: &[Login], faults: &[&FaultWindow], sessions: &mut Since<u64>) {
+    for (index, Login { session, sent, node }) in logins.iter().enumerate() {
         // A session stays with a node until its next login.
         let until = logins
             .get(index + 1)
-            .filter(|next| next.0 == session)
-            .map_or(NEVER, |next| next.1);
-        for fault in faults.iter().filter(|fault| fault.targets.iter().any(|it| it == node)) {
-            if from <= fault.ended().unwrap_or(NEVER) && until >= requested_at(fault) {
-                sessions.add([session], requested_at(fault));
+            .filter(|next| next.session == *session)
+            .map_or(NEVER, |next| next.sent);
+        for fault in faults
+            .iter()
+            .filter(|fault| fault.targets.iter().any(|it| it == node.as_str()))
+        {
+            if *sent <= fault.ended().unwrap_or(NEVER) && until >= requested_at(fault) {
+                sessions.add([*session], requested_at(fault));
             }
         }
     }

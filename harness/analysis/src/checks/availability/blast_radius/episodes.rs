@@ -12,7 +12,7 @@ use firedrill_core::{
 };
 
 use super::{
-    affected::{affected, logins},
+    affected::affected,
     work::{NEVER, Run, Work, requested_at},
 };
 use crate::window::History;
@@ -106,10 +106,10 @@ impl Episodes {
 /// For each fault that ends while others are active, returns when the bystanders of those others were served again.
 fn after_overlaps(run: Run<'_>, faults: &[&FaultWindow], usual_loss_percent: impl Fn() -> u64) -> Vec<Nanos> {
     let Run { history, system, .. } = run;
-    let logins = LazyCell::new(|| logins(system));
+
     let calm_after = |(fault, period): (&FaultWindow, Range<Nanos>)| {
         let after_end = period.start.plus(Duration::from_nanos(1))..period.end;
-        let others = Some(affected(history, system, &logins, after_end)).filter(|it| it.all.is_none())?;
+        let others = Some(affected(run, after_end)).filter(|it| it.all.is_none())?;
         let work = run.work(requested_at(fault)..period.end, others.judges_deliveries);
         let bystanders = work.filter(|it| others.since(system, it) == NEVER);
         first_calm(history, bystanders, period, usual_loss_percent())

@@ -50,14 +50,22 @@ impl Checker for BlastRadius {
         let mut log = WorkLog::default();
         Some(Monitor::new(move |input, history, system, tally| match input {
             Input::Operations(operations) => log.add(history, system, operations),
-            Input::End => Self::conclude(
-                Run {
-                    history,
-                    system,
-                    log: &log,
-                },
-                tally,
-            ),
+            Input::Deliveries(deliveries) => log.add_deliveries(deliveries),
+            Input::End => {
+                // The first session came only after operations had been merged.
+                if log.has_merged && !system.sessions.is_empty() {
+                    system.miss_forgotten_events();
+                }
+                log.logins.sort_unstable();
+                Self::conclude(
+                    Run {
+                        history,
+                        system,
+                        log: &log,
+                    },
+                    tally,
+                );
+            }
             _ => {}
         }))
     }
@@ -74,7 +82,7 @@ impl BlastRadius {
         tally.if_not_exercised("every shard or session with enough operations was affected by a fault");
         let episodes = Episodes::find(run, steady);
         warn_of_unjudged_faults(history, system, &episodes, tally);
-        let affected = Affected::by_episode(history, system, &episodes.certain);
+        let affected = Affected::by_episode(run, &episodes.certain);
         if let Some(fault) = affected.iter().find_map(|it| it.all) {
             tally.if_not_exercised(&format!("fault {} affected all clients", fault.id));
         }
@@ -90,7 +98,7 @@ impl BlastRadius {
             }
         }
         if episodes.possible != episodes.certain {
-            let affected = Affected::by_episode(history, system, &episodes.possible);
+            let affected = Affected::by_episode(run, &episodes.possible);
             for (traffic, excess) in judge(run, &affected).1 {
                 tally.inconclusive(|| {
                     let text = describe_excess(history, traffic, &excess);

@@ -1,16 +1,17 @@
 //! Lists what clients asked of a system: their operations, and the deliveries of their messages.
 //!
-//! Successes that the check cannot tell apart are kept as one entry. For example, 25,000 requests per second to three nodes
-//! take three entries per second, for as long as none of them is lost.
+//! Successes that the check cannot tell apart are kept as one row. For example, 25,000 requests per second to three nodes
+//! take three rows per second, for as long as none of them is lost. A fault can target any one session, so the work of
+//! sessions is never merged.
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
-    history::{FaultWindow, Outcome, SessionsSetUp},
+    history::{Class, FaultWindow, Outcome, SessionsSetUp},
 };
 
-use crate::window::{History, LogicalOp, Name, SystemView};
+use crate::window::{Attempt, Delivery, History, LogicalOp, Name, Packed, SystemView};
 
 /// The baseline ends this long before the first fault is requested, because the fault may hit what is in flight.
 pub(super) const IN_FLIGHT: Duration = Duration::from_millis(250);
@@ -19,6 +20,39 @@ pub(super) const NEVER: Nanos = Nanos(u64::MAX);
 
 pub(super) fn requested_at(fault: &FaultWindow) -> Nanos {
     fault.requested.or(fault.effective).unwrap_or_default()
+}
+
+/// A [`PackedList`] packs this many rows at a time.
+const BLOCK_ROWS: usize = 256;
+
+/// A list of rows that is sorted by their first column, the scheduled time. All but the latest rows are packed.
+#[derive(Default)]
+struct PackedList<const N: usize> {
+    blocks: Vec<Packed<N>>,
+    latest: Vec<[u64; N]>,
+}
+
+impl<const N: usize> PackedList<N> {
+    /// Packs the latest rows if there are enough. They cannot be changed afterwards.
+    fn pack(&mut self) {
+        if self.latest.len() >= BLOCK_ROWS {
+            self.blocks.push(Packed::new(&self.latest));
+            self.latest.clear();
+        }
+    }
+
+    fn during(&self, period: Range<Nanos>) -> impl Iterator<Item = [u64; N]> {
+        let first = self
+            .blocks
+            .partition_point(|it| it.value(0, 0) < period.start.0)
+            .saturating_sub(1);
+        let rows = self.blocks[first..]
+            .iter()
+            .flat_map(Packed::rows)
+            .chain(self.latest.iter().copied());
+        rows.skip_while(move |it| it[0] < period.start.0)
+            .take_while(move |it| it[0] < period.end.0)
+    }
 }
 
 /// The operations or deliveries of one shard and client group.
@@ -60,45 +94,32 @@ pub(super) struct Work<'a> {
     pub(super) count: u64,
 }
 
-/// One operation, or several successes. Names are given by their ids.
-#[derive(Clone, Copy)]
-struct Entry {
-    operation: u64,
-    sender: u64,
-    intended: Nanos,
-    done: Nanos,
-    shard: u32,
-    node: Option<u32>,
-    count: u32,
-    is_lost: bool,
+/// An attempt to log in at a known node. The order is by session and time.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Login {
+    pub(super) session: u64,
+    pub(super) sent: Nanos,
+    pub(super) node: Name,
 }
 
-impl Entry {
-    fn of(operation: &LogicalOp<'_>) -> Self {
-        Self {
-            operation: operation.id,
-            sender: operation.session,
-            intended: operation.intended,
-            done: operation.done,
-            shard: operation.shard.id(),
-            node: operation.node.map(Name::id),
-            count: 1,
-            is_lost: operation.outcome != Outcome::Ok,
-        }
-    }
-}
+/// The column of [`WorkLog::operations`] that has the count.
+const COUNT: usize = 6;
 
-/// The operations of the users of one system.
-///
-/// It stays empty for a system with sessions. A fault can target any one session at any time, so their operations cannot be
-/// merged, and the window keeps them in less memory.
+/// The work of the users of one system. Names are given by their ids.
 #[derive(Default)]
 pub(super) struct WorkLog {
-    /// In the order of `intended`.
-    entries: Vec<Entry>,
-    /// The entry that takes further successes, for each shard, node and number of a list of client groups.
+    /// Each row is one operation, or several successes. The columns are the scheduled time, the latency, the id, the sender,
+    /// the shard, the node plus one (0 if unknown) and the count (0 for a loss).
+    operations: PackedList<7>,
+    /// The deliveries of acknowledged messages. The columns are the scheduled time, the time until the acknowledgement, the time
+    /// until the arrival plus one (0 if it never arrived), the id, the sender, the author, the recipient and the shard.
+    deliveries: PackedList<8>,
+    pub(super) logins: Vec<Login>,
+    /// Whether any row stands for several operations.
+    pub(super) has_merged: bool,
+    /// The latest row that takes further successes, for each shard, node and number of a list of client groups.
     open: LookupMap<(u32, Option<u32>, usize), usize>,
-    /// The start of the interval in which the open entries were scheduled.
+    /// The start of the interval in which the open rows were scheduled.
     open_since: Nanos,
     /// The distinct lists of client groups so far.
     groups: Vec<BTreeSet<String>>,
@@ -113,9 +134,6 @@ pub(super) struct WorkLog {
 impl WorkLog {
     /// Takes the next finished operations.
     pub(super) fn add(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
-        if !system.sessions.is_empty() {
-            return;
-        }
         if std::mem::replace(&mut self.revision, history.revision) != history.revision {
             let requests = history.faults.iter().map(requested_at);
             let near_faults = requests.flat_map(|at| {
@@ -134,12 +152,66 @@ impl WorkLog {
                 .collect();
             self.ends.sort_unstable();
         }
-        for operation in operations.iter().filter(|it| is_by_user(it)) {
-            let entry = Entry::of(operation);
-            match self.open_entry_like(system, &entry, self.interval_around(history, entry.intended)) {
-                Some(open) => self.entries[open].count += 1,
-                None => self.entries.push(entry),
+        for operation in operations {
+            if operation.class.is(Class::LogIn) {
+                let login = |it: Attempt<'_>| {
+                    Some(Login {
+                        session: it.session,
+                        sent: it.sent,
+                        node: it.node.clone()?,
+                    })
+                };
+                self.logins.extend(system.attempts_of(operation).filter_map(login));
             }
+            if !is_by_user(operation) {
+                continue;
+            }
+            let open = system
+                .sessions
+                .is_empty()
+                .then(|| self.open_row_like(system, operation, self.interval_around(history, operation.intended)));
+            if let Some(row) = open.flatten() {
+                self.operations.latest[row][COUNT] += 1;
+                self.has_merged = true;
+                continue;
+            }
+            self.operations.latest.push([
+                operation.intended.0,
+                operation.done.0.wrapping_sub(operation.intended.0),
+                operation.id,
+                operation.session,
+                operation.shard.id().into(),
+                operation.node.map_or(0, |it| u64::from(it.id()) + 1),
+                (operation.outcome == Outcome::Ok).into(),
+            ]);
+            if self.open.is_empty() {
+                self.operations.pack();
+            }
+        }
+    }
+
+    /// Takes the next finished deliveries.
+    pub(super) fn add_deliveries(&mut self, deliveries: &[Delivery<'_>]) {
+        for Delivery {
+            item,
+            session,
+            delivered,
+            ..
+        } in deliveries
+        {
+            let Some(acked) = item.acked else { continue };
+            let after = |at: Nanos| at.0.saturating_sub(item.intended.0);
+            self.deliveries.latest.push([
+                item.intended.0,
+                after(acked),
+                delivered.map_or(0, |at| after(at).saturating_add(1)),
+                item.operation,
+                item.session,
+                item.author,
+                *session,
+                item.shard.id().into(),
+            ]);
+            self.deliveries.pack();
         }
     }
 
@@ -161,25 +233,28 @@ impl WorkLog {
             .fold(between_cuts, |a, b| a.start.max(b.start)..a.end.min(b.end))
     }
 
-    /// Returns the index of the entry that can stand for `next` too. Otherwise `next` must become the next entry.
-    fn open_entry_like(&mut self, system: &SystemView, next: &Entry, interval: Range<Nanos>) -> Option<usize> {
+    /// Returns the index of the latest row that can stand for `next` too. Otherwise `next` must become the next row.
+    fn open_row_like(&mut self, system: &SystemView, next: &LogicalOp<'_>, interval: Range<Nanos>) -> Option<usize> {
+        let is_lost = next.outcome != Outcome::Ok;
         // A later success ends a streak of losses, so it must not count as an earlier one.
-        if std::mem::replace(&mut self.open_since, interval.start) != interval.start || next.is_lost {
+        if std::mem::replace(&mut self.open_since, interval.start) != interval.start || is_lost {
             self.open.clear();
+            self.operations.pack();
         }
-        if next.is_lost || next.done >= interval.end {
+        if is_lost || next.done >= interval.end {
             return None;
         }
-        let groups = system.session_groups.get(&next.sender).map_or(0, |own| {
+        let groups = system.session_groups.get(&next.session).map_or(0, |own| {
             let known = self.groups.iter().position(|it| it == own);
             self.groups.extend(known.is_none().then(|| own.clone()));
             1 + known.unwrap_or(self.groups.len() - 1)
         });
+        let rows = self.operations.latest.len();
         let index = *self
             .open
-            .entry((next.shard, next.node, groups))
-            .or_insert(self.entries.len());
-        (index < self.entries.len()).then_some(index)
+            .entry((next.shard.id(), next.node.map(Name::id), groups))
+            .or_insert(rows);
+        (index < rows).then_some(index)
     }
 }
 
@@ -194,70 +269,69 @@ pub(super) struct Run<'a> {
 impl<'a> Run<'a> {
     /// Returns the users' operations that were scheduled during `load`, and then their deliveries.
     pub(super) fn work(self, load: Range<Nanos>, with_deliveries: bool) -> impl Iterator<Item = Work<'a>> {
-        let Self { history, system, log } = self;
-        let before = |at: Nanos| log.entries.partition_point(|it| it.intended < at);
-        let has_sessions = !system.sessions.is_empty();
-        let logged = (!has_sessions).then(|| &log.entries[before(load.start)..before(load.end.max(load.start))]);
-        let kept = has_sessions
-            .then(|| system.operations_in(load.clone()))
-            .into_iter()
-            .flatten();
-        let kept = kept.filter(is_by_user).map(|it| Entry::of(&it));
-        let operations = logged.into_iter().flatten().copied().chain(kept).map(|it| Work {
-            traffic: Traffic::new(system, false, it.sender, system.name(it.shard)),
-            operation: it.operation,
-            sender: it.sender,
-            node: it.node.map(|node| system.name(node).as_str()),
-            recipient: None,
-            intended: it.intended,
-            decided: it.done,
-            ended: it.done,
-            is_lost: it.is_lost,
-            count: it.count.into(),
-        });
-        let deliveries = with_deliveries.then(|| deliveries(history, system, load));
-        operations.chain(deliveries.into_iter().flatten())
+        let system = self.system;
+        let operations = self.log.operations.during(load.clone()).map(
+            move |[intended, latency, operation, sender, shard, node, count]| {
+                let done = Nanos(intended.wrapping_add(latency));
+                Work {
+                    traffic: Traffic::new(system, false, sender, name(system, shard)),
+                    operation,
+                    sender,
+                    node: node.checked_sub(1).map(|id| name(system, id)),
+                    recipient: None,
+                    intended: Nanos(intended),
+                    decided: done,
+                    ended: done,
+                    is_lost: count == 0,
+                    count: count.max(1),
+                }
+            },
+        );
+        operations.chain(with_deliveries.then(|| self.deliveries(load)).into_iter().flatten())
     }
+
+    /// Returns the deliveries of acknowledged messages. A slow consumer can hold them up while every send is acknowledged, so a
+    /// delivery counts as lost once it is later than the load's timeout.
+    fn deliveries(self, load: Range<Nanos>) -> impl Iterator<Item = Work<'a>> {
+        let Self { history, system, log } = self;
+        let loads = history.plan().loads.iter().filter(|it| it.system == system.name);
+        let longest = loads.map(|it| it.timeout_ms).max().unwrap_or_default();
+        let timeouts = system
+            .events::<SessionsSetUp>()
+            .next()
+            .map_or(&[][..], |it| &it.timeouts_ms);
+        log.deliveries.during(load).map(
+            move |[intended, acked, arrived, operation, sender, author, recipient, shard]| {
+                let own_timeout = timeouts.iter().find(|(users, _)| users.contains(&author));
+                let due = Nanos(intended + acked).plus(Duration::from_millis(
+                    own_timeout.map_or(longest, |(_, timeout)| *timeout),
+                ));
+                let delivered = arrived.checked_sub(1).map(|after| Nanos(intended + after));
+                Work {
+                    traffic: Traffic::new(system, true, recipient, name(system, shard)),
+                    operation,
+                    sender,
+                    node: None,
+                    recipient: Some(recipient),
+                    intended: Nanos(intended),
+                    decided: delivered.map_or(due, |at| at.min(due)),
+                    ended: delivered.unwrap_or(due),
+                    is_lost: delivered.is_none_or(|at| at > due),
+                    count: 1,
+                }
+            },
+        )
+    }
+}
+
+fn name(system: &SystemView, id: u64) -> &str {
+    system.name(u32::try_from(id).expect("it was stored from 32 bits"))
 }
 
 /// Returns whether a user initiated the operation. Excludes setup, automatic device operations, and probes, which do not
 /// retry.
 fn is_by_user(it: &LogicalOp<'_>) -> bool {
     it.class.is_load(it.session) && !it.probe && it.outcome != Outcome::Shed
-}
-
-/// Returns the deliveries of acknowledged messages. A slow consumer can hold them up while every send is acknowledged, so a
-/// delivery counts as lost once it is later than the load's timeout.
-fn deliveries<'a>(
-    history: &History,
-    system: &'a SystemView,
-    load: Range<Nanos>,
-) -> impl Iterator<Item = Work<'a>> + use<'a> {
-    let loads = history.plan().loads.iter().filter(|it| it.system == system.name);
-    let longest = loads.map(|it| it.timeout_ms).max().unwrap_or_default();
-    let timeouts = system
-        .events::<SessionsSetUp>()
-        .next()
-        .map_or(&[][..], |it| &it.timeouts_ms);
-    let timeout = move |author| {
-        let own = timeouts.iter().find(|(users, _)| users.contains(&author));
-        Duration::from_millis(own.map_or(longest, |(_, timeout)| *timeout))
-    };
-    system.deliveries_in(load).filter_map(move |it| {
-        let (item, due) = (it.item, it.item.acked?.plus(timeout(it.item.author)));
-        Some(Work {
-            traffic: Traffic::new(system, true, it.session, item.shard),
-            operation: item.operation,
-            sender: item.session,
-            node: None,
-            recipient: Some(it.session),
-            intended: item.intended,
-            decided: it.delivered.map_or(due, |at| at.min(due)),
-            ended: it.delivered.unwrap_or(due),
-            is_lost: it.delivered.is_none_or(|at| at > due),
-            count: 1,
-        })
-    })
 }
 
 #[cfg(test)]
@@ -284,7 +358,7 @@ mod tests {
                 log.add(history, system, operations);
             }
         });
-        assert!(log.entries.len() < 100);
+        assert!(log.operations.during(Nanos(0)..NEVER).count() < 100);
         let run = Run {
             history: &history,
             system: &history.systems["main"],

@@ -127,7 +127,7 @@ fn kept_share(recorded: &Recorded) -> f64 {
     let (history, metrics) = measure(recorded.0.clone(), recorded.1.clone());
     let mut collected = metrics.samples["main"].segments.iter();
     let all = collected.find(|it| it.class == Class::Deliver && it.group == ALL_CLIENTS);
-    all.unwrap().thinned.samples.in_order().len() as f64 / history.systems["main"].deliveries().count() as f64
+    all.unwrap().thinned.samples.in_order().len() as f64 / history.systems["main"].totals.due as f64
 }
 
 #[test]
