@@ -1,7 +1,7 @@
 //! Time series of a run in fixed-width buckets, used by the charts and series.csv.
 //!
-//! The width of a bucket depends on the length of the run, which is known only at its end. So buckets begin 100 ms wide, and
-//! ten are merged into one whenever there are too many. A run of 90 s ends with buckets of 200 ms, and one of an hour with 10 s.
+//! Buckets begin 100 ms wide, and their width doubles whenever there are more than 600. For example, a run of 90 s ends with
+//! buckets of 200 ms, and a run of an hour with buckets of 6.4 s.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -25,8 +25,6 @@ use crate::{
 const BUCKETS_MAX: u64 = 600;
 /// Minimum bucket width.
 const BUCKET_MIN: Duration = Duration::from_millis(100);
-/// Up to this many buckets, the final width is 1, 2 or 5 times the current one.
-const OPEN_BUCKETS_MAX: u64 = 5 * BUCKETS_MAX;
 
 /// One bucket of one class.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -148,16 +146,11 @@ impl SeriesBuilder {
     }
 
     fn make_room(&mut self, history: &History) {
-        while history.ended.0 > self.width.saturating_mul(OPEN_BUCKETS_MAX) {
-            self.widen(10);
-        }
-    }
-
-    fn widen(&mut self, factor: u64) {
-        self.width *= factor;
-        for class in &mut self.classes {
-            let chunks = class.list.chunks(usize::try_from(factor).unwrap_or(usize::MAX));
-            class.list = chunks.map(OpenBucket::merged).collect();
+        while self.width < Nanos::from_duration(width(history)).0 {
+            self.width = self.width.saturating_mul(2);
+            for class in &mut self.classes {
+                class.list = class.list.chunks(2).map(OpenBucket::merged).collect();
+            }
         }
     }
 
@@ -193,7 +186,9 @@ impl SeriesBuilder {
             Outcome::Ok => {
                 bucket.latencies.add(done.since(intended));
                 self.bucket(history, class, done).counts.done_ok += 1;
-                self.classes[class].latencies.add(intended, done.since(intended));
+                self.classes[class]
+                    .latencies
+                    .add(intended.min(history.ended), done.since(intended));
             }
             Outcome::Failed => bucket.counts.failed += 1,
             Outcome::Unknown => bucket.counts.unknown += 1,
@@ -205,7 +200,7 @@ impl SeriesBuilder {
     /// Returns the series of a system of a finished history, and adds its latencies to `log`.
     pub(super) fn finish(mut self, history: &History, system: &SystemView, log: &mut LatencyLog) -> Series {
         let width = width(history);
-        self.widen((Nanos::from_duration(width).0 / self.width).max(1));
+        self.make_room(history);
         let length = bucket_of(history.ended, width) + 1;
         let (mut classes, mut pending) = (BTreeMap::new(), vec![0; length]);
         for ClassBuckets {
@@ -220,7 +215,7 @@ impl SeriesBuilder {
                 .zip(&list)
                 .for_each(|(sum, bucket)| *sum += bucket.pending);
             classes.insert(class, Vec::from_iter(list.into_iter().map(OpenBucket::finish)));
-            log.add(class, latencies);
+            log.add(class, latencies, history.ended);
         }
         let pending = pending.into_iter().scan(0, |pending, change| {
             *pending += change;
@@ -285,13 +280,10 @@ fn outcome_of(delivery: &Delivery<'_>) -> (Nanos, Outcome) {
     }
 }
 
-/// Returns the smallest of 100, 200, 500 ms, 1, 2, 5 s, ... that needs at most [`BUCKETS_MAX`] buckets.
+/// Returns the smallest of 100, 200, 400, 800 ms, ... that needs at most [`BUCKETS_MAX`] buckets.
 pub fn width(history: &History) -> Duration {
-    let duration = history.ended.since(Nanos(0));
-    (0..9)
-        .flat_map(|power| [1, 2, 5].map(|factor| BUCKET_MIN.saturating_mul(factor * 10u32.pow(power))))
-        .find(|width| duration.as_nanos() <= width.as_nanos() * u128::from(BUCKETS_MAX))
-        .unwrap_or(Duration::MAX)
+    let narrowest = Nanos::from_duration(BUCKET_MIN).0;
+    Duration::from_nanos(narrowest * history.ended.0.div_ceil(narrowest * BUCKETS_MAX).next_power_of_two())
 }
 
 fn bucket_of(at: Nanos, width: Duration) -> usize {
