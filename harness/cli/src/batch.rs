@@ -259,7 +259,7 @@ mod tests {
                 let downtime = Measurement::count(f64::from(seed) * 100.0);
                 let row = Row {
                     fault: "run".to_owned(),
-                    class: "send",
+                    class: firedrill_core::history::Class::Send,
                     group: "all".to_owned(),
                     downtime_ms: if seed == 6 { Measurement::Never } else { downtime },
                     ..Row::default()

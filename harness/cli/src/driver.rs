@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use firedrill::system::{
-    TlsEntry,
+    TlsSpec,
     driver::{
         Access, Credentials, DriverNode,
         conformance::{self, CheckResult},
@@ -78,7 +78,7 @@ impl LiveSystem {
         let account = self.username.zip(self.password_env);
         let access = Access {
             shards: None,
-            tls: server_name.is_some().then_some(TlsEntry { ca, server_name }),
+            tls: server_name.is_some().then_some(TlsSpec { ca, server_name }),
             credentials: account.map(|(username, password_env)| Credentials { username, password_env }),
         };
         ((1..).zip(self.addresses).map(node).collect(), access)

@@ -583,7 +583,10 @@ fn too_few_operations_to_show_recovery_is_inconclusive() {
 #[test]
 fn budget_within_error_bound_is_inconclusive() {
     let measured = analyze_script(&script());
-    let row = measured.rows().find(|r| r.is_summary() && r.class == "send").unwrap();
+    let row = measured
+        .rows()
+        .find(|r| r.is_summary() && r.class.name() == "send")
+        .unwrap();
     let time = row.time_to_recover_ms;
     let [low, high] = [time.low(), time.high()].map(Option::unwrap);
     let verdict = |limit_ms: f64| {

@@ -34,7 +34,7 @@ pub use capabilities::{
     Backups, ClientLinks, Endpoints, Leadership, Membership, OperatorTools, Releases, Sampler, Scaling, Startup,
     capabilities,
 };
-pub use clients::{ClientKind, TlsEntry};
+pub use clients::{ClientKind, TlsSpec};
 pub use command::{
     Command, ambiguous_port, loopback_isolation, missing, missing_driver, missing_for_clock_faults, needs_namespaces,
     start_driver_alone, why_not_isolated,

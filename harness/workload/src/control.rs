@@ -335,7 +335,7 @@ mod tests {
 
     /// Dispatches a load of 100/s, which is schedule 0, and a probe of 50/s.
     fn dispatch(clock: RunClock) -> (Arc<WorkloadControl>, Dispatcher, Submitted) {
-        let of = |per_s| Schedule::new(&ScheduleSpec::Constant { per_s }, Nanos(0), &RngStreams::new(1), "x");
+        let of = |per_s| Schedule::new(&ScheduleSpec::constant(per_s), Nanos(0), &RngStreams::new(1), "x");
         let mut schedules = MergedSchedules::default();
         schedules.add_paced(of(100.0).unwrap());
         schedules.add(of(50.0).unwrap());

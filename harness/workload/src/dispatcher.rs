@@ -327,7 +327,7 @@ mod tests {
 
     fn schedules(start: Nanos, per_s: f64) -> MergedSchedules {
         let mut schedules = MergedSchedules::default();
-        let spec = ScheduleSpec::Constant { per_s };
+        let spec = ScheduleSpec::constant(per_s);
         schedules.add(Schedule::new(&spec, start, &RngStreams::new(1), "x").expect("valid"));
         schedules
     }

@@ -54,7 +54,8 @@ pub use pause::PauseControl;
 pub use retry::{RetryBudget, back_off};
 pub use schedule::{MergedSchedules, Schedule, ScheduleError};
 pub use spec::{
-    LoadSpec, ProbeSpec, PutSettings, ReadMode, RegisterSettings, RequestSpec, RetrySpec, ScheduleSpec, StepSpec,
+    ExpectedStatus, LoadSpec, PutSettings, Ramp, RateStep, ReadMode, RegisterSettings, RequestSpec, RetrySpec,
+    ScheduleSpec,
 };
 pub use stall::{STALL_MIN, StallWatch};
 pub use stats::WorkloadStats;

@@ -24,7 +24,8 @@ pub fn back_off(spec: &RetrySpec, attempt: u32, retry_after: Option<Duration>, r
         return Duration::ZERO;
     }
     let doublings = attempt.saturating_sub(2).min(20);
-    let window_ms = spec.base_ms.saturating_mul(1 << doublings).min(spec.cap_ms).max(1);
+    let [base_ms, cap_ms] = [spec.base, spec.cap].map(|it| it.unwrap_or_default().as_millis());
+    let window_ms = base_ms.saturating_mul(1 << doublings).min(cap_ms).max(1);
     let drawn = Duration::from_micros(rng.next_u64() % (window_ms * 1000 + 1));
     retry_after.unwrap_or_default() + drawn
 }
@@ -32,8 +33,11 @@ pub fn back_off(spec: &RetrySpec, attempt: u32, retry_after: Option<Duration>, r
 impl RetrySpec {
     /// Returns the longest pause before a retry, including one that the system asks for, in milliseconds.
     #[must_use]
-    pub const fn backoff_max_ms(&self) -> u64 {
-        self.cap_ms.saturating_add(RETRY_AFTER_MAX.as_secs() * 1000)
+    pub fn backoff_max_ms(&self) -> u64 {
+        self.cap
+            .unwrap_or_default()
+            .as_millis()
+            .saturating_add(RETRY_AFTER_MAX.as_secs() * 1000)
     }
 }
 
@@ -85,7 +89,7 @@ impl RetryBudget {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::base::RngStreams;
+    use firedrill_core::base::{HumanDuration, RngStreams};
     use proptest::prelude::*;
 
     use super::*;
@@ -93,8 +97,8 @@ mod tests {
     #[test]
     fn backoff_window_doubles_to_cap_with_full_jitter() {
         let spec = RetrySpec {
-            base_ms: 20,
-            cap_ms: 100,
+            base: Some(HumanDuration::from_millis(20)),
+            cap: Some(HumanDuration::from_millis(100)),
             ..RetrySpec::default()
         };
         let mut rng = RngStreams::new(1).stream("retry");

@@ -2,7 +2,7 @@
 //!
 //! A constant schedule computes its n-th instant from n, so rounding errors do not accumulate.
 
-use std::{cmp::Reverse, collections::BinaryHeap, time::Duration};
+use std::{cmp::Reverse, collections::BinaryHeap};
 
 use firedrill_core::base::{Nanos, RngStreams};
 use rand::Rng as _;
@@ -45,7 +45,7 @@ impl Schedule {
                 )));
             }
         }
-        if matches!(spec, ScheduleSpec::Steps { steps } if steps.is_empty()) {
+        if matches!(spec, ScheduleSpec::Steps(steps) if steps.is_empty()) {
             return Err(ScheduleError("a step schedule needs at least one step".to_owned()));
         }
         Ok(Self {
@@ -62,14 +62,13 @@ impl Schedule {
         let index = self.emitted;
         self.emitted += 1;
         let after = match &self.spec {
-            ScheduleSpec::Constant { per_s } => count(index) / per_s * SECOND,
-            ScheduleSpec::Poisson { per_s } => {
+            ScheduleSpec::Poisson(rate) => {
                 // Drawn from (0, 1], so that the logarithm is finite.
                 let uniform = (count(self.rng.next_u64() >> 11) + 1.0) / count(1 << 53);
-                self.drawn += -uniform.ln() / per_s * SECOND;
+                self.drawn += -uniform.ln() / rate.per_s() * SECOND;
                 self.drawn
             }
-            ScheduleSpec::Ramp { .. } | ScheduleSpec::Steps { .. } => {
+            ScheduleSpec::Constant(_) | ScheduleSpec::Ramp(_) | ScheduleSpec::Steps(_) => {
                 instant_of_area(&self.spec, count(index)) * SECOND
             }
         };
@@ -80,23 +79,17 @@ impl Schedule {
 /// Returns each rate that the schedule names, in operations per second.
 pub(crate) fn rates(spec: &ScheduleSpec) -> Vec<f64> {
     match spec {
-        ScheduleSpec::Constant { per_s } | ScheduleSpec::Poisson { per_s } => vec![*per_s],
-        ScheduleSpec::Ramp {
-            from_per_s, to_per_s, ..
-        } => vec![*from_per_s, *to_per_s],
-        ScheduleSpec::Steps { steps } => steps.iter().map(|step| step.per_s).collect(),
+        ScheduleSpec::Constant(rate) | ScheduleSpec::Poisson(rate) => vec![rate.per_s()],
+        ScheduleSpec::Ramp(ramp) => vec![ramp.from.per_s(), ramp.to.per_s()],
+        ScheduleSpec::Steps(steps) => steps.iter().map(|step| step.rate.per_s()).collect(),
     }
 }
 
 /// Returns the time, in seconds, by which `area` operations are due.
 fn instant_of_area(spec: &ScheduleSpec, area: f64) -> f64 {
     match spec {
-        ScheduleSpec::Ramp {
-            from_per_s,
-            to_per_s,
-            over_ms,
-        } => {
-            let over = Duration::from_millis(*over_ms).as_secs_f64();
+        ScheduleSpec::Ramp(ramp) => {
+            let (from_per_s, to_per_s, over) = (ramp.from.per_s(), ramp.to.per_s(), ramp.over.get().as_secs_f64());
             let whole = (from_per_s + to_per_s) / 2.0 * over;
             if area >= whole {
                 return over + (area - whole) / to_per_s;
@@ -106,20 +99,20 @@ fn instant_of_area(spec: &ScheduleSpec, area: f64) -> f64 {
             let root = 2.0f64.mul_add(slope * area, from_per_s * from_per_s).max(0.0).sqrt();
             2.0 * area / (from_per_s + root)
         }
-        ScheduleSpec::Steps { steps } => {
+        ScheduleSpec::Steps(steps) => {
             let (mut passed, mut left) = (0.0, area);
             for (index, step) in steps.iter().enumerate() {
-                let length = Duration::from_millis(step.for_ms).as_secs_f64();
-                let here = step.per_s * length;
+                let length = step.lasts.get().as_secs_f64();
+                let here = step.rate.per_s() * length;
                 if left < here || index + 1 == steps.len() {
-                    return passed + left / step.per_s;
+                    return passed + left / step.rate.per_s();
                 }
                 left -= here;
                 passed += length;
             }
             passed
         }
-        ScheduleSpec::Constant { per_s } | ScheduleSpec::Poisson { per_s } => area / per_s,
+        ScheduleSpec::Constant(rate) | ScheduleSpec::Poisson(rate) => area / rate.per_s(),
     }
 }
 
@@ -251,7 +244,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::StepSpec;
+    use crate::{Ramp, RateStep};
+    use firedrill_core::base::{HumanDuration, Rate};
 
     fn schedule(spec: &ScheduleSpec, seed: u64) -> Schedule {
         Schedule::new(spec, Nanos::from_millis(500), &RngStreams::new(seed), "load").expect("valid")
@@ -268,7 +262,7 @@ mod tests {
 
     #[test]
     fn constant_gaps_never_drift() {
-        let mut schedule = schedule(&ScheduleSpec::Constant { per_s: 300.0 }, 1);
+        let mut schedule = schedule(&ScheduleSpec::constant(300.0), 1);
         let instants: Vec<Nanos> = (0..300 * 3600 + 1).map(|_| schedule.next_instant()).collect();
         assert_eq!(instants[0], Nanos::from_millis(500));
         assert_eq!(instants[300 * 3600], Nanos::from_millis(500 + 3_600_000));
@@ -276,11 +270,7 @@ mod tests {
 
     #[test]
     fn ramp_count_equals_integral_of_rate() {
-        let spec = ScheduleSpec::Ramp {
-            from_per_s: 100.0,
-            to_per_s: 300.0,
-            over_ms: 10_000,
-        };
+        let spec = ramp((100.0, 300.0, 10_000));
         assert_eq!(count_between(&spec, 1, 0, 10_000), 2000);
         assert_eq!(count_between(&spec, 1, 0, 5_000), 750);
         assert_eq!(count_between(&spec, 1, 10_000, 11_000), 300);
@@ -288,17 +278,7 @@ mod tests {
 
     #[test]
     fn steps_run_in_order_and_last_continues() {
-        let steps = vec![
-            StepSpec {
-                per_s: 10.0,
-                for_ms: 2000,
-            },
-            StepSpec {
-                per_s: 100.0,
-                for_ms: 1000,
-            },
-        ];
-        let spec = ScheduleSpec::Steps { steps };
+        let spec = steps(vec![(10.0, 2000), (100.0, 1000)]);
         assert_eq!(count_between(&spec, 1, 0, 2000), 20);
         assert_eq!(count_between(&spec, 1, 2000, 3000), 100);
         assert_eq!(count_between(&spec, 1, 3000, 9000), 600);
@@ -306,7 +286,7 @@ mod tests {
 
     #[test]
     fn poisson_keeps_its_rate_and_differs_by_seed() {
-        let spec = ScheduleSpec::Poisson { per_s: 1000.0 };
+        let spec = ScheduleSpec::Poisson(Rate::new(1000.0));
         let sent = count_between(&spec, 1, 0, 20_000);
         // Four standard deviations of a Poisson count of 20 000.
         assert!((19_434..=20_566).contains(&sent), "{sent}");
@@ -317,29 +297,36 @@ mod tests {
 
     #[test]
     fn invalid_rates_are_rejected() {
-        let constant = [0.0, -1.0, f64::NAN, f64::INFINITY, 2e6].map(|per_s| ScheduleSpec::Constant { per_s });
-        for spec in constant.into_iter().chain([ScheduleSpec::Steps { steps: vec![] }]) {
+        let constant = [0.0, -1.0, f64::NAN, f64::INFINITY, 2e6].map(ScheduleSpec::constant);
+        for spec in constant.into_iter().chain([steps(vec![])]) {
             let schedule = Schedule::new(&spec, Nanos(0), &RngStreams::new(1), "x");
             assert!(schedule.is_err(), "{spec:?}");
         }
     }
 
+    fn ramp((from, to, over_ms): (f64, f64, u64)) -> ScheduleSpec {
+        ScheduleSpec::Ramp(Ramp {
+            from: Rate::new(from),
+            to: Rate::new(to),
+            over: HumanDuration::from_millis(over_ms),
+        })
+    }
+
+    fn steps(steps: Vec<(f64, u64)>) -> ScheduleSpec {
+        let step = |(per_s, ms)| RateStep {
+            rate: Rate::new(per_s),
+            lasts: HumanDuration::from_millis(ms),
+        };
+        ScheduleSpec::Steps(steps.into_iter().map(step).collect())
+    }
+
     fn any_spec() -> impl Strategy<Value = ScheduleSpec> {
         let rate = || 0.5..5000.0f64;
         prop_oneof![
-            rate().prop_map(|per_s| ScheduleSpec::Constant { per_s }),
-            rate().prop_map(|per_s| ScheduleSpec::Poisson { per_s }),
-            (rate(), rate(), 0..5000u64).prop_map(|(from_per_s, to_per_s, over_ms)| ScheduleSpec::Ramp {
-                from_per_s,
-                to_per_s,
-                over_ms
-            }),
-            proptest::collection::vec((rate(), 0..2000u64), 1..4).prop_map(|steps| ScheduleSpec::Steps {
-                steps: steps
-                    .into_iter()
-                    .map(|(per_s, for_ms)| StepSpec { per_s, for_ms })
-                    .collect()
-            }),
+            rate().prop_map(ScheduleSpec::constant),
+            rate().prop_map(|per_s| ScheduleSpec::Poisson(Rate::new(per_s))),
+            (rate(), rate(), 0..5000u64).prop_map(ramp),
+            proptest::collection::vec((rate(), 0..2000u64), 1..4).prop_map(steps),
         ]
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use firedrill::{
-    base::{Nanos, millis},
+    base::{HumanDuration, Nanos, millis},
     system::System,
     workload::{LoadSpec, RetrySpec, ScheduleSpec},
 };
@@ -23,8 +23,8 @@ const OP_TIMEOUT_MS: u32 = 250;
 /// Retry policy for writes that definitely failed: short delays, and enough attempts to outlast a leader transfer.
 const RETRIES: RetrySpec = RetrySpec {
     attempts: 50,
-    base_ms: 1,
-    cap_ms: 5,
+    base: Some(HumanDuration::from_millis(1)),
+    cap: Some(HumanDuration::from_millis(5)),
     budget_percent: 100,
     budget_per_s: 1000,
     back_off: true,
@@ -119,9 +119,7 @@ fn load(row: &Row, pace: Pace) -> LoadSpec {
         return once;
     }
     LoadSpec {
-        schedule: ScheduleSpec::Constant {
-            per_s: pace.per_s.into(),
-        },
+        schedule: ScheduleSpec::constant(pace.per_s.into()),
         retry: RETRIES,
         probe: None,
         ..once

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use firedrill::{
-    base::Nanos,
+    base::{Nanos, Rate},
     history::Class,
     system::WorkloadContext,
-    workload::{LoadSpec, ProbeSpec, RetrySpec, ScheduleSpec, Workload},
+    workload::{LoadSpec, RetrySpec, ScheduleSpec, Workload},
 };
 use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
@@ -63,16 +63,14 @@ impl Pace {
             topics: 0,
             consumer_groups: false,
             size_bytes: SIZE,
-            schedule: ScheduleSpec::Constant { per_s: 1.0 },
+            schedule: ScheduleSpec::constant(1.0),
             retry: RetrySpec {
                 attempts: 1,
                 ..RetrySpec::default()
             },
             op_timeout_ms: self.timeout_ms.into(),
             in_flight_max: 1000,
-            probe: Some(ProbeSpec {
-                per_s: self.per_s.into(),
-            }),
+            probe: Some(Rate::new(self.per_s.into())),
             request: None,
             settings: serde_json::Map::new(),
         }

@@ -7,11 +7,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
-    history::{Class, Delivered, Event, Operation, Outcome, Phase, Snapshot, Subject, Trigger, is_application_error},
+    history::{Class, Delivered, Event, Operation, Outcome, Phase, Snapshot, Subject, Trigger},
 };
 
 use super::{Quantiles, fold::entry};
-use crate::window::{History, Item, SystemView};
+use crate::window::{History, Item, SystemView, is_served};
 
 /// The state behind the snapshots of one run.
 #[derive(Default)]
@@ -44,8 +44,11 @@ impl RecentLoad {
             entry(&mut self.lags, &system.name, Default::default).add(attempt.sent.since(attempt.intended));
         }
         if attempt.last {
-            let is_served = attempt.outcome == Outcome::Failed && is_application_error(attempt.error.as_deref());
-            let outcome = if is_served { Outcome::Ok } else { attempt.outcome };
+            let outcome = if is_served(attempt.outcome, attempt.error.as_deref()) {
+                Outcome::Ok
+            } else {
+                attempt.outcome
+            };
             self.add(system, attempt.class, outcome, attempt.intended, attempt.done);
         }
         // A message can arrive before the first attempt to send it has ended.

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use firedrill_core::base::stats::quantile;
+use firedrill_core::history::Class;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -35,8 +36,8 @@ pub struct FaultDistribution {
     /// The system.
     pub system: String,
     /// The class of operations.
-    #[serde(deserialize_with = "crate::static_name::read")]
-    pub class: crate::static_name::StaticName,
+    #[schemars(with = "String")]
+    pub class: Class,
     /// The metric's name in the `recovery` rows.
     #[serde(deserialize_with = "crate::static_name::read")]
     pub metric: crate::static_name::StaticName,
@@ -111,13 +112,13 @@ pub(crate) fn repeated<'a>(history: &'a History, rows: impl Iterator<Item = &'a 
         .filter(|fault| fault.bursts == 0)
         .map(|fault| (fault.id.as_str(), fault.kind.as_str()))
         .collect();
-    let mut groups: BTreeMap<(&str, &str, &'static str), Vec<&Row>> = BTreeMap::new();
+    let mut groups: BTreeMap<(&str, &str, Class), Vec<&Row>> = BTreeMap::new();
     for row in rows.filter(|row| row.group == ALL_CLIENTS) {
         if let Some(kind) = kinds.get(row.fault.as_str()) {
             groups.entry((&row.system, kind, row.class)).or_default().push(row);
         }
     }
-    let of = |((system, kind, class), rows): (&(&str, &str, &'static str), &Vec<&Row>)| {
+    let of = |((system, kind, class), rows): (&(&str, &str, Class), &Vec<&Row>)| {
         let (system, kind, class, rows) = ((*system).to_owned(), (*kind).to_owned(), *class, rows.clone());
         METRICS.map(move |(label, metric, read)| {
             let value_of = |row: &&Row| match read(row) {
@@ -153,7 +154,7 @@ mod tests {
         FaultDistribution {
             kind: "kill".to_owned(),
             system: "main".to_owned(),
-            class: "put",
+            class: Class::Put,
             metric: "time_to_first_success_ms",
             label: "time_to_first_success",
             unmeasured: 0,

@@ -104,7 +104,7 @@ impl Readings {
                     scenario: run.scenario.clone(),
                     system: row.system.clone(),
                     fault: row.fault.clone(),
-                    class: row.class.to_owned(),
+                    class: row.class.to_string(),
                     group: row.group.clone(),
                     column,
                 };

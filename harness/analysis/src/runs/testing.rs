@@ -29,7 +29,7 @@ pub fn run(downtime: &Value, exit_code: u8) -> RunResult {
         rows: vec![Row {
             fault: "run".to_owned(),
             system: "main".to_owned(),
-            class: "send",
+            class: firedrill_core::history::Class::Send,
             group: "all".to_owned(),
             downtime_ms: serde_json::from_value(downtime.clone()).unwrap(),
             relapses: Measurement::count(0.0),

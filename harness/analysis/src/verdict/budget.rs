@@ -112,7 +112,7 @@ fn evaluate_budget(measured: Measured<'_>, recovery: &BTreeMap<String, SystemRec
     let measurements: Vec<(&str, Measurement)> = match expr.metric.scope {
         Scope::Recovery => systems
             .flat_map(|(_, found)| &found.rows)
-            .filter(|row| row.class == expr.class && row.group == expr.group())
+            .filter(|row| expr.is_about(row.class) && row.group == expr.group())
             .filter(|row| match expr.fault() {
                 EVERY_FAULT => row.fault != RUN && !has_bursts(&row.fault),
                 fault => row.fault == fault,

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::history::{FaultOutcome, HarnessKind};
+use firedrill_core::history::{Class, FaultOutcome, HarnessKind};
 
 use super::{
     budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
@@ -240,7 +240,7 @@ fn missing_checkers(history: &History) -> Vec<String> {
 fn unlimited_storage_loss(history: &History) -> Vec<String> {
     let is_limited = |system: &SystemView| {
         let mut budgets = history.plan().expect.slo.iter();
-        budgets.any(|it| it.class == "send" && it.limits_loss_of(&system.name))
+        budgets.any(|it| it.is_about(Class::Send) && it.limits_loss_of(&system.name))
     };
     let lossy = history
         .systems

@@ -27,7 +27,7 @@ pub fn is_main_class(history: &History, class: Class) -> bool {
 /// Returns whether `row` covers all clients and a main class, and is not a single burst of a flap.
 #[must_use]
 pub fn is_main_row(history: &History, row: &Row) -> bool {
-    let is_main = Class::named(row.class).is_some_and(|class| is_main_class(history, class));
+    let is_main = is_main_class(history, row.class);
     is_main && row.group == ALL_CLIENTS && !row.fault.contains('.')
 }
 

@@ -35,7 +35,7 @@ pub struct RecoveryReported {
     at: Nanos,
     system: String,
     fault: String,
-    class: String,
+    class: Class,
     /// False if the wait timed out, so that the times are not final.
     recovered: bool,
     /// The lowest and highest value of each measured time.
@@ -54,7 +54,7 @@ impl RecoveryReported {
             at,
             system: row.system.clone(),
             fault: row.fault.clone(),
-            class: row.class.to_owned(),
+            class: row.class,
             recovered,
             intervals_ms: METRICS.into_iter().filter_map(interval).collect(),
         }
@@ -98,7 +98,7 @@ impl RecoveryReported {
         let Some(next) = actions.filter(|at| *at >= self.at).min() else {
             return false;
         };
-        let outages = Class::named(&self.class).and_then(|class| recovery.downtime.get(&class));
+        let outages = recovery.downtime.get(&self.class);
         // Operations that were in flight at `next` were scheduled a little before it.
         let mut earlier = outages.into_iter().flatten().filter(|it| it.from.plus(BLIP_MAX) < next);
         !earlier.any(|it| it.to.is_none_or(|to| to > self.at))

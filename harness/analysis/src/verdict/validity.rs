@@ -357,10 +357,10 @@ fn check_unexplained_outages(history: &History, system: &str, recovered: &System
 
 /// Reports classes that did not return to their baseline, or had too little traffic to show that they did.
 fn check_recovered(history: &History, system: &str, recovered: &SystemRecovery, problems: &mut Vec<String>) {
-    let planned = |class: &str| {
+    let planned = |class: Class| {
         let mut loads = history.plan().loads.iter().filter(|l| l.system == system);
-        loads.any(|l| match l.measured_class().name() {
-            "send" => class == Class::Send.name() || class == Class::Deliver.name(),
+        loads.any(|l| match l.measured_class() {
+            Class::Send => matches!(class, Class::Send | Class::Deliver),
             own => own == class,
         })
     };

@@ -59,12 +59,12 @@ pub struct RequestCounts {
 }
 
 /// What one node did during a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeResult<'a> {
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct NodeResult {
     /// The system.
-    pub system: &'a str,
+    pub system: String,
     /// The node.
-    pub node: &'a str,
+    pub node: String,
     /// Its state when the load ended.
     pub state: NodeState,
     /// Attempts of the load, including retries and probes.
@@ -74,8 +74,9 @@ pub struct NodeResult<'a> {
     /// Requests of both kinds that decide `state`: those after the last heal, in the last `settle.stable_for` of the load.
     pub at_end: RequestCounts,
     /// The error of the last request that did not succeed.
-    pub last_error: Option<&'a str>,
+    pub last_error: Option<String>,
     /// The first fault that began while the node was still failing, at least `settle.stable_for` after the previous heal.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub still_down_at: Option<String>,
 }
 
@@ -193,7 +194,7 @@ impl Windows {
 
 /// Returns one result for each node, sorted by name; empty if the system's client does not record nodes.
 #[must_use]
-pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeResult<'a>> {
+pub fn node_results(history: &History, system: &SystemView) -> Vec<NodeResult> {
     let windows = Windows::of(history, system);
     let mut results = Vec::new();
     // Indexes into `results`.
@@ -235,13 +236,13 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
             serving_now.push(results.len());
         }
         results.push(NodeResult {
-            system: &system.name,
-            node,
+            system: system.name.clone(),
+            node: node.to_owned(),
             state,
             attempts: requests.attempts,
             health_checks: requests.health_checks,
             at_end,
-            last_error: requests.last_error.map(|id| system.names.at(id).as_str()),
+            last_error: requests.last_error.map(|id| system.names.at(id).to_string()),
             still_down_at: still_down_at(requests, &calms).filter(|_| baseline.any_ok()),
         });
     }
@@ -255,7 +256,7 @@ pub fn node_results<'a>(history: &History, system: &'a SystemView) -> Vec<NodeRe
     let joined = history.membership_at(&system.name, history.ended);
     for result in &mut results {
         let fails = result.at_end.worse_than(RequestCounts::default());
-        result.state = match (joined.get(result.node), result.state) {
+        result.state = match (joined.get(result.node.as_str()), result.state) {
             (Some(false), _) => NodeState::Removed,
             // Where only one node serves at a time, a new one is a standby.
             (Some(true), NodeState::NotServing) if fails && served_before.len() > 1 => NodeState::Broken,

@@ -99,7 +99,7 @@ pub(super) fn recovery(row: &Row) -> wire::Recovery {
             wire::Recovery {
                 fault: row.fault.clone(),
                 system: row.system.clone(),
-                operation_class: row.class.to_owned(),
+                operation_class: row.class.to_string(),
                 $($name: Some(measurement(row.$name)),)*
             }
         };

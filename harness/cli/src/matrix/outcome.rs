@@ -54,7 +54,7 @@ impl Outcome {
             cell: cell.to_owned(),
             seed,
             exit_code: exit.code(),
-            ended: interrupted.map_or(NONE, |it| it.outcome).to_owned(),
+            ended: interrupted.map_or(NONE, |it| it.outcome.as_str()).to_owned(),
             hit_in: hit_in().unwrap_or(NONE).to_owned(),
             passed: count_checks(Verdict::Pass),
             violated: count_checks(Verdict::Fail),
@@ -137,13 +137,16 @@ mod tests {
                 move_in("leave_joint", 1200.0, 1300.0),
                 move_in("catch_up", 1400.0, 1500.0),
             ],
-            ..operation("2-drain", "aborted")
+            ..operation("2-drain", firedrill_core::history::MigrationEnd::Aborted)
         };
         let faults = [("1-migrate", 100.0), ("2-drain", 1000.0), ("2-drain-interrupt", 1450.0)];
         let verdicts = [Verdict::Pass, Verdict::Fail, Verdict::NotExercised, Verdict::Pass];
         RunResult {
             faults: faults.map(fault).into(),
-            operations: vec![operation("1-migrate", "completed"), drain],
+            operations: vec![
+                operation("1-migrate", firedrill_core::history::MigrationEnd::Completed),
+                drain,
+            ],
             findings: verdicts
                 .map(|verdict| Finding {
                     verdict,

@@ -82,7 +82,7 @@ fn command(keys: &str) -> String {
 
 pub(super) fn each_request_key_is_rejected_by_the_clients_that_lack_it() {
     let schema = scenario::schema();
-    let keys = schema["$defs"]["RequestEntry"]["properties"].as_object().unwrap();
+    let keys = schema["$defs"]["RequestSpec"]["properties"].as_object().unwrap();
     for key in keys.keys().filter(|key| *key != "sessions") {
         let (value, clients): (_, &[_]) = match key.as_str() {
             "path" => ("/", &["http", "grpc_health"]),

@@ -235,6 +235,18 @@ impl std::str::FromStr for Class {
     }
 }
 
+impl Default for Class {
+    fn default() -> Self {
+        Self::Send
+    }
+}
+
+impl fmt::Display for Class {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
 impl fmt::Debug for Class {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())

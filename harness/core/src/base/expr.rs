@@ -68,6 +68,12 @@ pub struct Expr {
 }
 
 impl Expr {
+    /// Returns whether it is about the operations of `class`, as `send.p99 < 50ms` is about [`Class::Send`](super::Class::Send).
+    #[must_use]
+    pub fn is_about(&self, class: super::Class) -> bool {
+        self.class == class.name()
+    }
+
     /// Returns whether `actual`, given in the metric's unit, satisfies the expression.
     #[must_use]
     pub fn holds(&self, actual: f64) -> bool {

@@ -40,7 +40,7 @@ pub use lock::lock;
 pub use lookup::{LookupMap, LookupSet};
 pub use name::{Name, UnknownName, names_schema};
 pub use priority::{lower_priority, set_realtime_priority};
-pub use rate::{RATE_MAX, Rate};
+pub use rate::{RATE_MAX, RATE_MIN, Rate};
 pub use rate_limit::RateLimit;
 pub use reorder::Reorder;
 pub use rng::RngStreams;

@@ -12,10 +12,17 @@ pub struct Rate(f64);
 // The parser accepts only digits, so a rate is never NaN.
 impl Eq for Rate {}
 
+/// The minimum rate per second in a scenario.
+pub const RATE_MIN: f64 = 0.001;
 /// The maximum rate per second in a scenario. One generator cannot keep up with more.
 pub const RATE_MAX: f64 = 100_000.0;
 
 impl Rate {
+    /// Creates a rate without the range check that a scenario's rates get. `per_s` must not be NaN.
+    #[must_use]
+    pub const fn new(per_s: f64) -> Self {
+        Self(per_s)
+    }
     /// Returns the number of events per second.
     #[must_use]
     pub const fn per_s(self) -> f64 {
@@ -40,7 +47,7 @@ impl FromStr for Rate {
             return Err(syntax_error());
         }
         let rate: f64 = number.parse().map_err(|_| syntax_error())?;
-        if rate < 0.001 {
+        if rate < RATE_MIN {
             return Err(InvalidValue::new(
                 text,
                 "is too slow to measure anything: write at least 0.001/s",

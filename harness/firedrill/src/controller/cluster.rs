@@ -321,7 +321,7 @@ fn with_caller_load(mut plan: Plan, class: Class, rate: u32) -> Result<Plan, Run
         topics: 0,
         consumer_groups: false,
         size_bytes: 0,
-        schedule: ScheduleSpec::Constant { per_s: rate.into() },
+        schedule: ScheduleSpec::constant(rate.into()),
         retry: RetrySpec {
             attempts: 1,
             ..RetrySpec::default()

@@ -1,6 +1,7 @@
 //! Divides a system's load between the controller and its generator pods.
 
 use firedrill_backend::journal::unique_run;
+use firedrill_core::base::{RATE_MIN, Rate};
 use firedrill_core::history::Class;
 use firedrill_system::SystemKind;
 use firedrill_workload::{LoadSpec, ScheduleSpec};
@@ -68,13 +69,13 @@ pub(super) fn split(plan: &Plan, index: u16) -> (Vec<LoadSpec>, Vec<LoadShare>) 
 
 fn divide(schedule: &mut ScheduleSpec, parts: f64) {
     let rates = match schedule {
-        ScheduleSpec::Constant { per_s } | ScheduleSpec::Poisson { per_s } => vec![per_s],
-        ScheduleSpec::Ramp {
-            from_per_s, to_per_s, ..
-        } => vec![from_per_s, to_per_s],
-        ScheduleSpec::Steps { steps } => steps.iter_mut().map(|step| &mut step.per_s).collect(),
+        ScheduleSpec::Constant(rate) | ScheduleSpec::Poisson(rate) => vec![rate],
+        ScheduleSpec::Ramp(ramp) => vec![&mut ramp.from, &mut ramp.to],
+        ScheduleSpec::Steps(steps) => steps.iter_mut().map(|step| &mut step.rate).collect(),
     };
-    rates.into_iter().for_each(|rate| *rate /= parts);
+    rates
+        .into_iter()
+        .for_each(|rate| *rate = Rate::new((rate.per_s() / parts).max(RATE_MIN)));
 }
 
 #[cfg(test)]
@@ -91,7 +92,7 @@ mod tests {
         let (own, shares) = split(&plan, 0);
         let loads = own.iter().chain(shares.iter().flat_map(|it| &it.loads));
         let loads: Vec<_> = loads.map(|it| (it.schedule.clone(), it.probe.is_some())).collect();
-        let third = ScheduleSpec::Constant { per_s: 50.0 };
+        let third = ScheduleSpec::constant(50.0);
         assert_eq!(loads, [(third.clone(), true), (third.clone(), false), (third, false)]);
         let numbers: BTreeSet<u16> = shares.iter().map(|it| it.number).chain([0]).collect();
         let seeds: BTreeSet<u64> = shares.iter().map(|it| it.seed).chain([plan.seed]).collect();

@@ -287,7 +287,7 @@ mod tests {
             option(false, &|it| it.credentials = serde_json::from_str(account).unwrap()),
             "--allow-any"
         );
-        let tls = firedrill_system::TlsEntry {
+        let tls = firedrill_system::TlsSpec {
             ca: Some("ca.pem".into()),
             server_name: None,
         };

@@ -12,7 +12,7 @@ use firedrill_core::{
 use firedrill_fault::FaultSpec;
 use firedrill_system::capability;
 use firedrill_system::{System, SystemSpec};
-use firedrill_workload::{LoadSpec, ProbeSpec, PutSettings, RequestSpec, RetrySpec, ScheduleSpec, StepSpec};
+use firedrill_workload::{LoadSpec, PutSettings};
 use rand::RngExt as _;
 
 use super::{
@@ -20,7 +20,7 @@ use super::{
     model::{Plan, StepPlan},
     systems::{build_system, systems},
 };
-use crate::scenario::{LoadEntry, LoadKind, LoadedScenario, Scenario, Schedule, Step, SystemEntry, SystemKind as Kind};
+use crate::scenario::{LoadEntry, LoadKind, LoadedScenario, Scenario, Step, SystemEntry, SystemKind as Kind};
 
 /// Default timeout of one attempt.
 const TIMEOUT_MS: u64 = 2000;
@@ -274,35 +274,14 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
         topics: load.send.as_ref().and_then(|send| send.topics).unwrap_or(0),
         consumer_groups: load.send.as_ref().is_some_and(|send| send.consumer_groups),
         size_bytes: u32::try_from(size).unwrap_or(u32::MAX),
-        schedule: schedule(&load.rate),
-        retry: load.retry.as_ref().map_or_else(RetrySpec::default, |retry| RetrySpec {
-            attempts: retry.attempts,
-            base_ms: retry.base.unwrap_or_default().as_millis(),
-            cap_ms: retry.cap.unwrap_or_default().as_millis(),
-            budget_percent: retry.budget_percent,
-            budget_per_s: retry.budget_per_s,
-            back_off: retry.back_off,
-            budget: retry.budget,
-        }),
+        schedule: load.rate.clone(),
+        retry: load.retry.unwrap_or_default(),
         op_timeout_ms: load
             .timeout
             .map_or(TIMEOUT_MS, firedrill_core::base::HumanDuration::as_millis),
         in_flight_max: load.in_flight_max.unwrap_or(IN_FLIGHT_MAX),
-        probe: load.probe.map(|rate| ProbeSpec { per_s: rate.per_s() }),
-        request: load.request.as_ref().map(|request| RequestSpec {
-            path: request.path.clone().unwrap_or_default(),
-            method: request.method.clone().unwrap_or_default(),
-            headers: request.headers.clone().unwrap_or_default(),
-            body: request.body.clone().unwrap_or_default(),
-            status: request.status.iter().flat_map(|it| it.codes()).copied().collect(),
-            send: request.send.clone().unwrap_or_default(),
-            expect: request.expect.clone().unwrap_or_default(),
-            contains: request.contains.clone().unwrap_or_default(),
-            excludes: request.excludes.clone().unwrap_or_default(),
-            stream: request.stream.unwrap_or_default(),
-            connections: request.connections.unwrap_or_default(),
-            key_scope: String::new(),
-        }),
+        probe: load.probe,
+        request: load.request.clone(),
         settings: serde_json::Map::new(),
     };
     if let Some(put) = &load.put {
@@ -314,27 +293,6 @@ fn plan_load(scenario: &Scenario, load: &LoadEntry) -> Result<LoadSpec, PlanErro
         (kind.plan)(settings, &mut spec).map_err(|error| PlanError::Invalid(error.message))?;
     }
     Ok(spec)
-}
-
-fn schedule(schedule: &Schedule) -> ScheduleSpec {
-    match schedule {
-        Schedule::Constant(rate) => ScheduleSpec::Constant { per_s: rate.per_s() },
-        Schedule::Poisson(rate) => ScheduleSpec::Poisson { per_s: rate.per_s() },
-        Schedule::Ramp(ramp) => ScheduleSpec::Ramp {
-            from_per_s: ramp.from.per_s(),
-            to_per_s: ramp.to.per_s(),
-            over_ms: ramp.over.as_millis(),
-        },
-        Schedule::Steps(steps) => ScheduleSpec::Steps {
-            steps: steps
-                .iter()
-                .map(|step| StepSpec {
-                    per_s: step.rate.per_s(),
-                    for_ms: step.lasts.as_millis(),
-                })
-                .collect(),
-        },
-    }
 }
 
 /// Returns the scenario's steady-state conditions. Defaults to a 99% success rate for each workload.

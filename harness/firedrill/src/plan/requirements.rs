@@ -62,7 +62,7 @@ fn unmeasurable(plan: &Plan, loads: &[LoadSpec], driver: &Driver) -> Option<Stri
         .system;
     let mut budgets = plan.expect.recovery.iter().chain(&plan.expect.slo);
     let is_own = |it: &Expr| plan.systems.len() == 1 || it.select.get("system") == Some(system);
-    if let Some(budget) = budgets.find(|it| it.class == "deliver" && is_own(it)) {
+    if let Some(budget) = budgets.find(|it| it.is_about(Class::Deliver) && is_own(it)) {
         return Some(format!(
             "the budget `{budget}` needs deliveries, but the driver of system `{system}` does not have the feature `consumes`; \
              remove the budget, or implement `consume`"

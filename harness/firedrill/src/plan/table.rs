@@ -1,6 +1,7 @@
 //! Renders a plan as text: systems, workloads, timeline and expectations.
 
 use firedrill_core::base::{HumanDuration, format_outage_offset};
+use firedrill_core::history::Class;
 use firedrill_system::{DiskKind, SystemKind, SystemSpec};
 use firedrill_workload::ScheduleSpec;
 
@@ -115,21 +116,15 @@ fn kind_text(system: &SystemSpec) -> String {
 
 fn load_text(load: &firedrill_workload::LoadSpec) -> String {
     let rate = match &load.schedule {
-        ScheduleSpec::Constant { per_s } => format!("{per_s}/s at constant spacing"),
-        ScheduleSpec::Poisson { per_s } => format!("{per_s}/s, Poisson arrivals"),
-        ScheduleSpec::Ramp {
-            from_per_s,
-            to_per_s,
-            over_ms,
-        } => {
-            format!("{from_per_s}/s to {to_per_s}/s over {}", seconds(*over_ms))
-        }
-        ScheduleSpec::Steps { steps } => format!("{} rate steps", steps.len()),
+        ScheduleSpec::Constant(rate) => format!("{rate} at constant spacing"),
+        ScheduleSpec::Poisson(rate) => format!("{rate}, Poisson arrivals"),
+        ScheduleSpec::Ramp(ramp) => format!("{} to {} over {}", ramp.from, ramp.to, seconds(ramp.over.as_millis())),
+        ScheduleSpec::Steps(steps) => format!("{} rate steps", steps.len()),
     };
-    let class = load.class.name();
+    let class = load.class;
     let mut text = format!("{class} {rate}, {} bytes", load.size_bytes);
     match class {
-        "send" => {
+        Class::Send => {
             let sessions = u64::from(load.users) * u64::from(load.devices);
             text += &format!(
                 ", {} accounts x {} devices = {sessions} sessions",
@@ -139,7 +134,7 @@ fn load_text(load: &firedrill_workload::LoadSpec) -> String {
                 text += ", in a consumer group per account";
             }
         }
-        "put" => text += &format!(", {} keys", load.users),
+        Class::Put => text += &format!(", {} keys", load.users),
         _ => match LoadKind::of(load.class) {
             Some(kind) => text += &format!(", {}", (kind.describe)(load)),
             None => text += &format!(", {} sessions", load.users),
@@ -151,7 +146,7 @@ fn load_text(load: &firedrill_workload::LoadSpec) -> String {
         seconds(load.op_timeout_ms)
     );
     if let Some(probe) = &load.probe {
-        text += &format!(", probe {}/s per shard", probe.per_s);
+        text += &format!(", probe {probe} per shard");
     }
     text
 }

@@ -1,13 +1,14 @@
 //! The `load` section: the operations that clients issue during a run.
 
-use std::{borrow::Cow, collections::BTreeMap, fmt};
+use std::{borrow::Cow, collections::BTreeMap};
 
 use firedrill_core::{
-    base::{HumanDuration, Rate, SettingsError, did_you_mean, parse_settings},
+    base::{HumanDuration, Rate, SettingsError, parse_settings},
     history::Class,
 };
+use firedrill_workload::{RequestSpec, RetrySpec, ScheduleSpec};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{
@@ -27,12 +28,12 @@ pub struct LoadEntry {
     pub put: Option<PutEntry>,
     /// command: generic requests, checked only for a response.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub request: Option<RequestEntry>,
+    pub request: Option<RequestSpec>,
     /// The schedule of operations. It is open-loop: fixed before the run and independent of responses.
-    pub rate: Schedule,
+    pub rate: ScheduleSpec,
     /// Retry policy for operations that are rejected or time out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub retry: Option<RetryEntry>,
+    pub retry: Option<RetrySpec>,
     /// Operations of this load are shed and reported while this many, of all loads, are in flight on its system. Defaults to 20000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub in_flight_max: Option<u32>,
@@ -187,201 +188,12 @@ pub struct PutEntry {
     pub size: Size,
 }
 
-/// A generic request load.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RequestEntry {
-    /// Number of sessions that the requests are spread over. Defaults to 8.
-    #[serde(default = "eight")]
-    pub sessions: u32,
-    /// http: the request path. Defaults to `/`. grpc_health: the service to check. Defaults to the whole server.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path: Option<String>,
-    /// http: the method, in upper case. Defaults to GET. A method that is not idempotent, such as POST, is not retried
-    /// after an unknown outcome.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub method: Option<String>,
-    /// http: header values by name. They are stored with the run, so use test credentials.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub headers: Option<BTreeMap<String, String>>,
-    /// http: the body, as text. `Content-Type` defaults to `application/json`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub body: Option<String>,
-    /// http: the status code, or list of codes, that counts as success. Defaults to any 2xx.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub status: Option<ExpectedStatus>,
-    /// tcp: the text to send after connecting. Defaults to nothing.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub send: Option<String>,
-    /// tcp: the required prefix of the response. By default, any response or a closed connection counts as success.
-    /// http: the required prefix of the response's body.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub expect: Option<String>,
-    /// http: text that the response's body must contain.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub contains: Option<String>,
-    /// http: text that the response's body must not contain, such as `"errors"`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub excludes: Option<String>,
-    /// http: for a response that never ends, such as an event stream. The request succeeds and is closed as soon as the
-    /// body has begun and meets `expect` and `contains`. Defaults to `false`, which waits for the end of the body.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stream: Option<bool>,
-    /// http: the number of connections to open to each node before the load starts. Those that the load does not need
-    /// stay idle. By default, connections are opened as they are needed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub connections: Option<u32>,
-}
-
-/// The HTTP status codes that count as success.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(
-    untagged,
-    expecting = "expected a status code such as 201, or a list such as [200, 404]"
-)]
-pub enum ExpectedStatus {
-    /// One code.
-    One(u16),
-    /// Any of these codes.
-    AnyOf(Vec<u16>),
-}
-
-impl ExpectedStatus {
-    /// Returns the codes.
-    #[must_use]
-    pub fn codes(&self) -> &[u16] {
-        match self {
-            Self::One(code) => std::slice::from_ref(code),
-            Self::AnyOf(codes) => codes,
-        }
-    }
-}
-
 const fn one() -> u32 {
     1
 }
 
-const fn eight() -> u32 {
-    8
-}
-
 const fn message_size() -> Size {
     Size::from_bytes(256)
-}
-
-/// Retry policy for attempts that are rejected or time out. Uses full-jitter backoff between `0` and `base * 2^n`,
-/// capped at `cap`.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RetryEntry {
-    /// Maximum attempts, including the first.
-    pub attempts: u32,
-    /// Upper bound of the first backoff. Required unless `back_off` is `false` or `attempts` is 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub base: Option<HumanDuration>,
-    /// Upper bound of any backoff. Required unless `back_off` is `false` or `attempts` is 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cap: Option<HumanDuration>,
-    /// Retry budget, as a percentage of the load's operations. Defaults to 20.
-    #[serde(default = "budget_percent")]
-    pub budget_percent: u32,
-    /// Additional retry budget, in retries per second. Defaults to 10.
-    #[serde(default = "budget_per_s")]
-    pub budget_per_s: u32,
-    /// If `false`, retries immediately and ignores any delay that the server requests. Defaults to `true`.
-    #[serde(default = "yes")]
-    pub back_off: bool,
-    /// If `false`, disables the retry budget, so only `attempts` limits retries. Defaults to `true`.
-    #[serde(default = "yes")]
-    pub budget: bool,
-}
-
-const fn yes() -> bool {
-    true
-}
-
-pub(super) const fn budget_percent() -> u32 {
-    20
-}
-
-pub(super) const fn budget_per_s() -> u32 {
-    10
-}
-
-/// Constant spacing (`300/s`), or one of poisson, ramp, steps.
-#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-pub enum Schedule {
-    /// Poisson arrivals with this mean rate.
-    Poisson(Rate),
-    /// A linear ramp that starts with the first operation and then holds its final rate.
-    Ramp(RampEntry),
-    /// A sequence of rates. The last one continues to the end.
-    Steps(Vec<RateStep>),
-    /// Constant spacing.
-    #[serde(untagged)]
-    Constant(Rate),
-}
-
-/// A linear change of rate.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RampEntry {
-    /// Initial rate.
-    pub from: Rate,
-    /// Final rate.
-    pub to: Rate,
-    /// Duration of the ramp.
-    pub over: HumanDuration,
-}
-
-/// One rate in a sequence.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RateStep {
-    /// The rate.
-    pub rate: Rate,
-    /// How long the rate applies.
-    #[serde(rename = "for")]
-    pub lasts: HumanDuration,
-}
-
-const SHAPES: &[&str] = &["poisson", "ramp", "steps"];
-
-impl<'de> Deserialize<'de> for Schedule {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct ScheduleVisitor;
-        impl<'de> de::Visitor<'de> for ScheduleVisitor {
-            type Value = Schedule;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a rate such as 300/s, or one of poisson, ramp, steps")
-            }
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Schedule, E> {
-                text.parse().map(Schedule::Constant).map_err(E::custom)
-            }
-            fn visit_u64<E: de::Error>(self, number: u64) -> Result<Schedule, E> {
-                Err(E::custom(format!("`{number}` is not a rate: write {number}/s")))
-            }
-            fn visit_map<A: de::MapAccess<'de>>(self, mut map: A) -> Result<Schedule, A::Error> {
-                let one = "`rate` needs exactly one of poisson, ramp, steps";
-                let key: String = map.next_key()?.ok_or_else(|| de::Error::custom(one))?;
-                let schedule = match key.as_str() {
-                    "poisson" => Schedule::Poisson(map.next_value()?),
-                    "ramp" => Schedule::Ramp(map.next_value()?),
-                    "steps" => Schedule::Steps(map.next_value()?),
-                    other => {
-                        let hint = did_you_mean(other, SHAPES.iter().copied());
-                        return Err(de::Error::custom(format!("unknown rate schedule `{other}`; {hint}")));
-                    }
-                };
-                if map.next_key::<String>()?.is_some() {
-                    return Err(de::Error::custom(one));
-                }
-                Ok(schedule)
-            }
-        }
-        deserializer.deserialize_any(ScheduleVisitor)
-    }
 }
 
 #[cfg(test)]
@@ -404,34 +216,5 @@ mod tests {
         assert_eq!((error.path, error.in_key), (vec!["timeot".to_owned()], true));
         let error = serde_json::from_value::<LoadEntry>(load).unwrap_err().to_string();
         assert!(error.contains("did you mean `timeout`"), "{error}");
-    }
-
-    #[test]
-    fn schedules_round_trip() {
-        for text in [
-            "\"300/s\"",
-            r#"{"poisson":"5/s"}"#,
-            r#"{"ramp":{"from":"1/s","to":"9/s","over":"10s"}}"#,
-            r#"{"steps":[{"rate":"1/s","for":"5s"},{"rate":"7/s","for":"1s"}]}"#,
-        ] {
-            let schedule: Schedule = serde_json::from_str(text).unwrap();
-            assert_eq!(serde_json::to_string(&schedule).unwrap(), text);
-        }
-    }
-
-    #[test]
-    fn invalid_schedule_is_rejected() {
-        for (text, expected) in [
-            ("300", "write 300/s"),
-            ("{}", "exactly one"),
-            (r#"{"poison":"5/s"}"#, "did you mean `poisson`"),
-            (
-                r#"{"poisson":"5/s","ramp":{"from":"1/s","to":"9/s","over":"10s"}}"#,
-                "exactly one",
-            ),
-        ] {
-            let error = serde_json::from_str::<Schedule>(text).unwrap_err().to_string();
-            assert!(error.contains(expected), "{error}");
-        }
     }
 }

@@ -33,9 +33,7 @@ pub use error::{Problem, ScenarioError};
 pub use fault_model::{Extent, FaultModel};
 pub use files::{PRESETS_DIR, files};
 pub use findings::Findings;
-pub use load::{
-    ExpectedStatus, LoadEntry, PutEntry, RampEntry, RateStep, RequestEntry, RetryEntry, Schedule, SendEntry,
-};
+pub use load::{LoadEntry, PutEntry, SendEntry};
 pub use load_kind::{LoadContext, LoadKind, LoadOutline, LoadSettings};
 pub use model::{PortableEntry, ProfileEntry, SCALED, Scenario, TimelineEntry, VERSION};
 pub use nodes::{NODES_MAX, Nodes};
@@ -58,4 +56,4 @@ pub use firedrill_core::{
     base::{Name, RATE_MAX, Rate, UnknownName},
     plan::{CheckSelection, Confidence, Expect, Incident, Milestone, Scope, Settle, SteadyState, Validity, WhenEvent},
 };
-pub use firedrill_system::{ClientKind, CommandSpec, GuaranteeEntry, Ready, TlsEntry};
+pub use firedrill_system::{ClientKind, CommandSpec, GuaranteeEntry, Ready, TlsSpec};

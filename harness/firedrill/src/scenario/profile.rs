@@ -60,7 +60,7 @@ impl LoadedScenario {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scenario::Schedule;
+    use firedrill_workload::ScheduleSpec;
 
     const FILE: &str = "\
 version: 2
@@ -76,8 +76,8 @@ profiles:
         read("x.yaml", FILE).unwrap_or_else(|error| panic!("{}", error.render(false)))
     }
 
-    fn rate(text: &str) -> Schedule {
-        Schedule::Constant(text.parse().expect("valid rate"))
+    fn rate(text: &str) -> ScheduleSpec {
+        ScheduleSpec::Constant(text.parse().expect("valid rate"))
     }
 
     #[test]

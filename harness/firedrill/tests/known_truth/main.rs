@@ -112,7 +112,9 @@ impl Run {
     /// Returns the class, fault, name and value of each metric.
     fn metrics(&self) -> impl Iterator<Item = (&str, &str, &'static str, Measurement)> {
         let rows = self.results.rows.iter();
-        rows.flat_map(|row| METRICS.map(|name| (row.class, row.fault.as_str(), name, *row.metric(name).unwrap())))
+        rows.flat_map(|row| {
+            METRICS.map(|name| (row.class.name(), row.fault.as_str(), name, *row.metric(name).unwrap()))
+        })
     }
 
     /// Every value covers the truth, with an interval that is not needlessly wide.
@@ -155,7 +157,7 @@ impl Run {
             .filter(|_| script.is_complete(&self.log))
         {
             let (id, mut rows) = (fault_id(index), self.results.rows.iter());
-            let row = rows.find(|row| row.class == class && row.fault == id).unwrap();
+            let row = rows.find(|row| row.class.name() == class && row.fault == id).unwrap();
             let mut check = |name: &str, measured, truth: Option<Truth>| {
                 problems.extend(truth.and_then(|truth| compare(&format!("{class}[{id}].{name}"), measured, truth)));
             };

@@ -978,7 +978,7 @@ async fn correct_broker_passes_every_client_fault() {
             // A probe every 200 ms, and 17 to 21 sessions that take 20 ms each to log in elsewhere.
             let mut rows = outcome.results.as_ref().unwrap().rows.iter();
             let gap = rows
-                .find(|it| it.class == "send")
+                .find(|it| it.class.name() == "send")
                 .unwrap()
                 .worst_gap_ms
                 .value()
@@ -1217,7 +1217,9 @@ async fn generated_losses_and_login_storms_match_the_broker() {
         let storm = later.chunk_by(|a, b| b - a < 100.0).next().unwrap();
         let truth = storm[storm.len() - 1] - storm[0] + LOGIN.as_secs_f64() * 1e3;
         let mut rows = outcome.results.as_ref().unwrap().rows.iter();
-        let row = rows.find(|it| it.class == "deliver" && it.fault != "run").unwrap();
+        let row = rows
+            .find(|it| it.class.name() == "deliver" && it.fault != "run")
+            .unwrap();
         let back = row.metric("sessions_back").unwrap().value().unwrap();
         // Logins of health checks can come first, and the metric does not wait for the last 1%.
         assert!(

@@ -29,7 +29,7 @@ fn outcomes(operations: &[OperationMetrics]) -> Table {
     let cells = |it: &OperationMetrics| {
         vec![
             it.id.clone(),
-            it.outcome.to_owned(),
+            it.outcome.as_str().to_owned(),
             time(Some(it.lasted_ms), it.lasted_bound_ms),
             time(it.catch_up_ms, it.catch_up_bound_ms),
             time(it.reduced_redundancy_ms, it.reduced_redundancy_bound_ms),
@@ -96,7 +96,7 @@ fn moves(operations: &[OperationMetrics]) -> Table {
             vec![
                 operation.id.clone(),
                 format!("{}: {} → {}", it.part, it.from, it.to),
-                it.outcome.to_owned(),
+                it.outcome.as_str().to_owned(),
                 prefix.to_owned() + &time(it.cut_over_gap_ms, it.cut_over_gap_bound_ms),
                 p99(it.cut_over_p99_ms),
             ]

@@ -281,7 +281,7 @@ fn phases(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
              bytes, {:.0} bytes/s",
             style.with("36", "⇄"),
             one.id,
-            one.outcome,
+            one.outcome.as_str(),
             ms(Some(one.lasted_ms), one.lasted_bound_ms),
             one.gap_prefix(),
             ms(one.cut_over_gap_ms, one.cut_over_gap_bound_ms),
@@ -328,10 +328,10 @@ fn moves(out: &mut String, moves: &[MoveMetrics], style: Style) -> std::fmt::Res
                 format!("gap {prefix}{gap} ± {bound}")
             },
         );
-        let ended = if one.outcome == MigrationEnd::Completed.as_str() {
+        let ended = if one.outcome == MigrationEnd::Completed {
             ""
         } else {
-            one.outcome
+            one.outcome.as_str()
         };
         format!("{} {}→{} {ended} {gap}", one.part, one.from, one.to).replace("  ", " ")
     };
@@ -385,7 +385,7 @@ fn table(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::Re
         } else {
             row.fault.clone()
         };
-        let mut line = vec![name, row.class.to_owned()];
+        let mut line = vec![name, row.class.to_string()];
         line.extend(metrics.iter().map(|metric| value(row, *metric).with_bound()));
         lines.push(line);
     }

@@ -98,7 +98,7 @@ fn overload_widens_the_interval_of_a_slow_recovery() {
         });
         let time = analysis
             .rows()
-            .find(|it| it.class == "send")
+            .find(|it| it.class.name() == "send")
             .unwrap()
             .time_to_recover_ms;
         assert!(

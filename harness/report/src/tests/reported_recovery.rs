@@ -12,7 +12,7 @@ fn analyze(recovered: bool, relapse: Option<(u64, u64)>, extra: Option<Event>) -
     };
     let early = analyze_script(&early);
     let is_wanted = |row: &&firedrill_analysis::metrics::recovery::Row| {
-        row.fault != "run" && row.class == "send" && row.group == "all"
+        row.fault != "run" && row.class.name() == "send" && row.group == "all"
     };
     let row = early.rows().find(is_wanted).unwrap();
     let reported = Event::custom(RecoveryReported::new(Nanos::from_millis(9000), row, recovered));

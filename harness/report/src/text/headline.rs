@@ -138,7 +138,7 @@ pub(crate) fn full_recovery(analysis: &RunAnalysis) -> Vec<String> {
             _ => format!("{} is {clients}{page}", row.system),
         })
     };
-    let deliveries = summaries().filter(|row| row.class == Class::Deliver.name());
+    let deliveries = summaries().filter(|row| row.class == Class::Deliver);
     deliveries.filter_map(sentence).collect()
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn distinct_rows(analysis: &RunAnalysis) -> impl Iterator<Item = &Row
 /// Returns the row's class, with its system if there are several.
 pub(crate) fn class_label(history: &History, row: &Row) -> String {
     match history.systems.len() {
-        1 => row.class.to_owned(),
+        1 => row.class.to_string(),
         _ => format!("{}.{}", row.system, row.class),
     }
 }

@@ -2,15 +2,12 @@
 
 use std::fmt::{self, Write as _};
 
-use firedrill_analysis::{
-    verdict::{RunAnalysis, result::NodeSummary},
-    window::NodeState,
-};
+use firedrill_analysis::{verdict::RunAnalysis, window::NodeResult, window::NodeState};
 
 /// Returns the cells of each row: node, attempts, errors and final state.
 pub(crate) fn rows(analysis: &RunAnalysis) -> Vec<[String; 4]> {
     let history = &analysis.history;
-    let row = |it: &NodeSummary| {
+    let row = |it: &NodeResult| {
         let name = match history.systems.len() {
             1 => it.node.clone(),
             _ => format!("{}/{}", it.system, it.node),
@@ -25,7 +22,7 @@ pub(crate) fn rows(analysis: &RunAnalysis) -> Vec<[String; 4]> {
     analysis.nodes.iter().map(row).collect()
 }
 
-fn state(result: &NodeSummary, is_standby: bool) -> String {
+fn state(result: &NodeResult, is_standby: bool) -> String {
     let (sent, errors) = (result.at_end.sent, result.at_end.errors);
     let error = result.last_error.as_deref().unwrap_or_default();
     if let (NodeState::Serving, Some(fault)) = (result.state, &result.still_down_at) {

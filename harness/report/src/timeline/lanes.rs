@@ -202,7 +202,6 @@ pub(super) fn recovery(analysis: &RunAnalysis, system: &SystemView) -> Lane {
     let history = &analysis.history;
     let slowest = slowest_recoveries(analysis);
     let bars = outages_of(analysis, system).filter_map(|(class, outages)| {
-        let class = class.name();
         let mut slowest = slowest.iter();
         let it = slowest.find(|it| it.row.system == system.name && it.row.class == class)?;
         let fault = history.faults.iter().find(|fault| fault.id == it.row.fault);

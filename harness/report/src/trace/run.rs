@@ -226,7 +226,7 @@ fn outage(analysis: &RunAnalysis, system: &str, class: Class, outage: &Outage) -
     span.links.extend(cause.map(|id| history.trace_ids.fault(id)));
     let fault = cause.map_or(RUN, String::as_str);
     let mut rows = analysis.rows();
-    let is_own = |row: &&Row| row.system == system && row.class == class.name() && row.group == ALL_CLIENTS;
+    let is_own = |row: &&Row| row.system == system && row.class == class && row.group == ALL_CLIENTS;
     if let Some(row) = rows.find(|row| is_own(row) && row.fault == fault) {
         span.set("firedrill.fault.id", fault);
         recovery_attributes(&mut span, row);

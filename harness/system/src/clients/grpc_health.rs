@@ -28,7 +28,7 @@ impl GrpcHealth {
             channels: Channels::new(&nodes),
             balancer: balancer(&nodes),
             nodes,
-            service: options.path.clone(),
+            service: options.path.clone().unwrap_or_default(),
         }
     }
 }

@@ -42,9 +42,9 @@ impl Http {
     async fn judge(&self, mut open: OpenResponse, route: &Route) -> Result<Option<CallFailure>, CallFailure> {
         let (options, status) = (&self.options, open.head.status);
         let failure = self.classify(status);
-        let mut body = BodyCheck::new(options);
+        let (mut body, is_stream) = (BodyCheck::new(options), options.stream == Some(true));
         if !open.has_arrived() {
-            route.set_timeout_reason(&match options.stream {
+            route.set_timeout_reason(&match is_stream {
                 true => format!("status {status} arrived, but the expected start of the body did not"),
                 false => {
                     format!("status {status} arrived, but the body did not end; if it never does, set `stream: true`")
@@ -52,7 +52,7 @@ impl Http {
             });
         }
         let is_unreadable = body.has_conditions() && open.head.is_encoded;
-        while !(options.stream && (failure.is_some() || is_unreadable || body.is_decided()))
+        while !(is_stream && (failure.is_some() || is_unreadable || body.is_decided()))
             && let Some(chunk) = open.chunk().await?
         {
             body.feed(chunk);
@@ -67,8 +67,8 @@ impl Http {
 
     /// Returns the failure that `status` stands for, or `None` if it is expected.
     fn classify(&self, status: u16) -> Option<CallFailure> {
-        let expected = &self.options.status;
-        if expected.contains(&status) || (expected.is_empty() && (200..300).contains(&status)) {
+        let expected = self.options.status.as_ref();
+        if expected.map_or((200..300).contains(&status), |it| it.codes().contains(&status)) {
             return None;
         }
         Some(CallFailure {
@@ -91,12 +91,12 @@ impl OpClient for Http {
     }
 
     fn idempotent(&self) -> bool {
-        let method = &self.options.method;
-        method.is_empty() || method.parse().is_ok_and(|method: hyper::Method| method.is_idempotent())
+        let method = self.options.method.as_ref();
+        method.is_none_or(|it| it.parse().is_ok_and(|method: hyper::Method| method.is_idempotent()))
     }
 
     async fn set_up(&self, _logs: &[String]) -> Result<(), String> {
-        let count = self.options.connections;
+        let count = self.options.connections.unwrap_or(0);
         for (index, node) in self.nodes.iter().enumerate() {
             if count > 0 && !self.balancer.health(index).is_absent {
                 let opened = self.http.open(node.address, node.tls.as_ref(), count as usize).await;

@@ -44,11 +44,13 @@ pub(super) struct Encoded {
 
 impl Encoded {
     pub(super) fn new(address: SocketAddr, tls: Option<&Tls>, options: &RequestSpec) -> Result<Self, CallFailure> {
-        let RequestSpec { method, path, body, .. } = options;
+        let [method, path, body] =
+            [&options.method, &options.path, &options.body].map(|it| it.as_deref().unwrap_or_default());
         let request = Request::builder()
-            .method(if method.is_empty() { "GET" } else { method.as_str() })
-            .uri(if path.is_empty() { "/" } else { path.as_str() });
-        let request = (options.headers.iter()).fold(request, |request, (name, value)| request.header(name, value));
+            .method(if method.is_empty() { "GET" } else { method })
+            .uri(if path.is_empty() { "/" } else { path });
+        let request =
+            (options.headers.iter().flatten()).fold(request, |request, (name, value)| request.header(name, value));
         let request = request.body(());
         let request = request.map_err(|_| CallFailure::rejected("invalid method, path or header"))?;
         let (method, headers) = (request.method(), request.headers());
@@ -349,9 +351,9 @@ impl Http1 {
     /// Sends one request without TLS, and returns the body if it succeeds.
     pub(super) async fn fetch(&self, address: SocketAddr, method: &str, path: &str, json: &str) -> Option<Vec<u8>> {
         let options = RequestSpec {
-            method: method.to_owned(),
-            path: path.to_owned(),
-            body: json.to_owned(),
+            method: Some(method.to_owned()),
+            path: Some(path.to_owned()),
+            body: Some(json.to_owned()),
             ..RequestSpec::default()
         };
         let request = Encoded::new(address, None, &options).ok()?;

@@ -4,7 +4,10 @@ use super::ClientOptions;
 
 /// The state of the conditions after the part of a body that has arrived.
 pub(super) struct BodyCheck<'a> {
-    options: &'a ClientOptions,
+    /// The texts of `expect`, `contains` and `excludes`. Each is empty if it is not set.
+    expected: &'a [u8],
+    wanted: &'a [u8],
+    unwanted: &'a [u8],
     /// The part of `expect` that has not arrived yet, or `None` after a mismatch.
     prefix: Option<&'a [u8]>,
     /// The latest bytes, in which a match that spans chunks may begin.
@@ -15,19 +18,23 @@ pub(super) struct BodyCheck<'a> {
 }
 
 impl<'a> BodyCheck<'a> {
-    pub(super) const fn new(options: &'a ClientOptions) -> Self {
+    pub(super) fn new(options: &'a ClientOptions) -> Self {
+        let [expected, wanted, unwanted] = [&options.expect, &options.contains, &options.excludes]
+            .map(|it| it.as_deref().unwrap_or_default().as_bytes());
         Self {
-            options,
-            prefix: Some(options.expect.as_bytes()),
+            expected,
+            wanted,
+            unwanted,
+            prefix: Some(expected),
             tail: Vec::new(),
             has_begun: false,
-            has_wanted: options.contains.is_empty(),
+            has_wanted: wanted.is_empty(),
             has_unwanted: false,
         }
     }
 
     pub(super) const fn has_conditions(&self) -> bool {
-        !(self.options.expect.is_empty() && self.options.contains.is_empty() && self.options.excludes.is_empty())
+        !(self.expected.is_empty() && self.wanted.is_empty() && self.unwanted.is_empty())
     }
 
     pub(super) fn feed(&mut self, chunk: &[u8]) {
@@ -35,7 +42,7 @@ impl<'a> BodyCheck<'a> {
         self.prefix = self
             .prefix
             .and_then(|rest| rest.strip_prefix(&chunk[..chunk.len().min(rest.len())]));
-        let (wanted, unwanted) = (self.options.contains.as_bytes(), self.options.excludes.as_bytes());
+        let (wanted, unwanted) = (self.wanted, self.unwanted);
         let longest = wanted.len().max(unwanted.len());
         if longest > 0 {
             self.tail.extend_from_slice(chunk);
@@ -50,7 +57,7 @@ impl<'a> BodyCheck<'a> {
     pub(super) const fn is_decided(&self) -> bool {
         self.prefix.is_none()
             || self.has_unwanted
-            || (self.has_begun && self.options.excludes.is_empty() && self.problem().is_none())
+            || (self.has_begun && self.unwanted.is_empty() && self.problem().is_none())
     }
 
     /// Returns the condition that the body fails if it ends here.
@@ -71,9 +78,9 @@ mod tests {
     #[test]
     fn result_does_not_depend_on_how_the_body_is_split() {
         let options = ClientOptions {
-            expect: "{data".to_owned(),
-            contains: "total".to_owned(),
-            excludes: "errors".to_owned(),
+            expect: Some("{data".to_owned()),
+            contains: Some("total".to_owned()),
+            excludes: Some("errors".to_owned()),
             ..ClientOptions::default()
         };
         for (body, unmet) in [

@@ -33,7 +33,7 @@ use firedrill_workload::{Balancer, client::OpClient};
 pub use etcd::GROUP as ETCD_GROUP;
 use http1::Http1;
 pub use kind::ClientKind;
-pub use tls::{Tls, TlsEntry};
+pub use tls::{Tls, TlsSpec};
 
 /// A node as seen by clients.
 #[derive(Clone, Debug)]

@@ -27,8 +27,8 @@ impl Tcp {
         Self {
             balancer: balancer(&nodes),
             nodes,
-            send: options.send.clone().into_bytes(),
-            expect: options.expect.clone().into_bytes(),
+            send: options.send.clone().unwrap_or_default().into_bytes(),
+            expect: options.expect.clone().unwrap_or_default().into_bytes(),
         }
     }
 

@@ -23,7 +23,7 @@ use tokio::{
 use tonic::transport;
 
 use super::{etcd::fake::FakeEtcd, *};
-use crate::TlsEntry;
+use crate::TlsSpec;
 
 /// Timeout for events that must happen; generous because other tests may load the machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -196,9 +196,9 @@ async fn ask_twice(method: &str, response: &'static str, piece: usize) -> (Vec<S
     })
     .await;
     let options = ClientOptions {
-        method: method.to_owned(),
-        expect: if response.contains("abc") { "abcdef" } else { "" }.to_owned(),
-        excludes: "\r".to_owned(),
+        method: Some(method.to_owned()),
+        expect: Some(if response.contains("abc") { "abcdef" } else { "" }.to_owned()),
+        excludes: Some("\r".to_owned()),
         ..ClientOptions::default()
     };
     let client = client("http", &[server.address], &options);
@@ -264,7 +264,7 @@ async fn http_never_takes_a_surplus_response_for_the_next_one() {
 async fn http_opens_connections_in_advance_and_uses_them() {
     let healthy = server(|stream, _| answer_all(stream, "204 No Content", "")).await;
     let options = ClientOptions {
-        connections: 20,
+        connections: Some(20),
         ..ClientOptions::default()
     };
     let http = client("http", &[healthy.address], &options);
@@ -327,8 +327,8 @@ async fn timed_out_attempt_moves_to_next_node() {
 #[tokio::test]
 async fn tcp_requires_response_or_clean_close() {
     let options = ClientOptions {
-        send: "ping\n".to_owned(),
-        expect: "pong".to_owned(),
+        send: Some("ping\n".to_owned()),
+        expect: Some("pong".to_owned()),
         ..ClientOptions::default()
     };
     let reply = |text: &'static str| {
@@ -378,7 +378,7 @@ async fn grpc_health_follows_serving_status() {
         .await;
     assert_eq!(outcome(&request(&health).await), failed("NOT_SERVING"));
     let options = ClientOptions {
-        path: "nobody.Knows".to_owned(),
+        path: Some("nobody.Knows".to_owned()),
         ..ClientOptions::default()
     };
     let unknown = request(&client("grpc_health", &[address], &options)).await;
@@ -476,12 +476,14 @@ fn clients_are_described_and_found_by_name() {
 async fn http_sends_method_headers_and_body() {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
     let options = ClientOptions {
-        method: "POST".to_owned(),
-        path: "/orders?n=1".to_owned(),
-        headers: [("Authorization", "Bearer t"), ("Host", "shop.test")]
-            .map(|(k, v)| (k.to_owned(), v.to_owned()))
-            .into(),
-        body: "{}".to_owned(),
+        method: Some("POST".to_owned()),
+        path: Some("/orders?n=1".to_owned()),
+        headers: Some(
+            [("Authorization", "Bearer t"), ("Host", "shop.test")]
+                .map(|(k, v)| (k.to_owned(), v.to_owned()))
+                .into(),
+        ),
+        body: Some("{}".to_owned()),
         ..ClientOptions::default()
     };
     let client = client("http", &[listener.local_addr().unwrap()], &options);
@@ -534,8 +536,8 @@ async fn grpc_clients_send_the_attempts_traceparent() {
 #[tokio::test]
 async fn post_succeeds_only_with_the_expected_status() {
     let options = ClientOptions {
-        method: "POST".to_owned(),
-        status: vec![409],
+        method: Some("POST".to_owned()),
+        status: Some(firedrill_workload::ExpectedStatus::One(409)),
         ..ClientOptions::default()
     };
     for (status, expected) in [
@@ -578,7 +580,7 @@ async fn https_verifies_the_issuer_and_the_server_name() {
     .await;
     let ca = tempfile::NamedTempFile::new().unwrap();
     let load = |name: &str| {
-        Tls::load(&TlsEntry {
+        Tls::load(&TlsSpec {
             ca: Some(ca.path().display().to_string()),
             server_name: Some(name.to_owned()),
         })
@@ -612,8 +614,8 @@ async fn https_verifies_the_issuer_and_the_server_name() {
 async fn http_body_conditions_decide_success() {
     let late_error: &str = format!("data{}errors", "x".repeat(5 << 20)).leak();
     let options = ClientOptions {
-        expect: "data".to_owned(),
-        excludes: "errors".to_owned(),
+        expect: Some("data".to_owned()),
+        excludes: Some("errors".to_owned()),
         ..ClientOptions::default()
     };
     for (status, body, expected) in [
@@ -640,8 +642,8 @@ async fn endless_body_is_explained_or_counted_by_its_start() {
     .await;
     for (expect, expected) in [("", None), ("data:", None), ("event:", Some(Outcome::Unknown))] {
         let options = ClientOptions {
-            stream: true,
-            expect: expect.to_owned(),
+            stream: Some(true),
+            expect: Some(expect.to_owned()),
             ..ClientOptions::default()
         };
         let answered = request(&client("http", &[events.address], &options)).await;

@@ -24,7 +24,7 @@ use crate::SystemError;
 /// How the certificate of a client port is verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct TlsEntry {
+pub struct TlsSpec {
     /// A PEM file of trusted certificates, relative to the scenario file. Defaults to the system's trust store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
@@ -33,7 +33,7 @@ pub struct TlsEntry {
     pub server_name: Option<String>,
 }
 
-impl TlsEntry {
+impl TlsSpec {
     /// Returns the name that the certificate must be valid for.
     pub(crate) fn server_name(&self) -> &str {
         self.server_name.as_deref().unwrap_or("localhost")
@@ -49,7 +49,7 @@ pub struct Tls {
 
 impl Tls {
     /// Loads the roots. Fails if there are none, or if the server name is invalid.
-    pub(crate) fn load(spec: &TlsEntry) -> Result<Self, SystemError> {
+    pub(crate) fn load(spec: &TlsSpec) -> Result<Self, SystemError> {
         let server_name = ServerName::try_from(spec.server_name().to_owned()).map_err(|_| {
             SystemError::Invalid(format!(
                 "`tls.server_name: {}` is invalid; write a DNS name or an IP address",

@@ -372,7 +372,7 @@ fn request_check(spec: &CommandSpec, node: &str, client_listen: SocketAddr) -> R
         tls: tls(spec)?,
     };
     let options = RequestSpec {
-        path: path.to_owned(),
+        path: Some(path.to_owned()),
         ..RequestSpec::default()
     };
     let client = (find_client(client)?.open)(vec![node], &options);

@@ -131,7 +131,7 @@ impl Command {
             })
             .collect();
         let requested: Vec<RequestSpec> = loads.iter().filter_map(|load| load.request.clone()).collect();
-        if requested.windows(2).any(|pair| pair[0] != pair[1]) {
+        if requested.windows(2).any(|pair| !pair[0].is_same_request(&pair[1])) {
             return Err(SystemError::Invalid(format!(
                 "the loads on system {} define different requests, but its client supports only one; make them \
                  equal",

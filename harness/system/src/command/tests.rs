@@ -50,14 +50,14 @@ fn load() -> LoadSpec {
         topics: 0,
         consumer_groups: false,
         size_bytes: 0,
-        schedule: ScheduleSpec::Constant { per_s: 100.0 },
+        schedule: ScheduleSpec::constant(100.0),
         retry: RetrySpec::default(),
         op_timeout_ms: 2000,
         in_flight_max: 1000,
         probe: None,
         request: Some(RequestSpec {
-            send: "ping\n".to_owned(),
-            expect: "pong".to_owned(),
+            send: Some("ping\n".to_owned()),
+            expect: Some("pong".to_owned()),
             ..RequestSpec::default()
         }),
         settings: serde_json::Map::new(),

@@ -6,7 +6,7 @@ use firedrill_core::base::lock;
 use firedrill_proto::firedrill::v1::{self as proto, ConfigureRequest, DriverFeatures};
 use serde::{Deserialize, Serialize};
 
-use crate::clients::TlsEntry;
+use crate::clients::TlsSpec;
 
 /// Replaces a password.
 const REDACTED: &str = "[redacted]";
@@ -46,7 +46,7 @@ impl Credentials {
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// Set if the client port uses TLS.
-    pub tls: Option<TlsEntry>,
+    pub tls: Option<TlsSpec>,
     /// Set if the system needs an account.
     pub credentials: Option<Credentials>,
     /// Set if the load is spread over this many replica groups.

@@ -15,7 +15,7 @@ use super::{
     guarantee::GuaranteeEntry,
 };
 use crate::{
-    clients::{ClientKind, TlsEntry},
+    clients::{ClientKind, TlsSpec},
     driver::Credentials,
 };
 
@@ -158,7 +158,7 @@ pub struct CommandSpec {
     pub stop_signal: Option<StopSignal>,
     /// command: the client port uses TLS, for the load and for `ready.http`. Needs `client: http` or a `driver`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub tls: Option<TlsEntry>,
+    pub tls: Option<TlsSpec>,
     /// command: the built-in client that sends the load. Required unless `driver` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientKind>,

@@ -163,7 +163,7 @@ impl RunMetrics {
         rows.sort_by_key(|row| !row.is_summary());
         let times = expr::METRICS.iter().filter(|metric| metric.unit == expr::Unit::Millis);
         for (row, metric) in rows.into_iter().flat_map(|row| times.clone().map(move |it| (row, it))) {
-            let values = [row.system.as_str(), row.class, &row.fault, metric.name];
+            let values = [row.system.as_str(), row.class.name(), &row.fault, metric.name];
             match row.measurement(metric.id) {
                 // The outage outlasted the run, so the downtime so far is only a lower bound.
                 _ if metric.id == expr::Metric::Downtime && row.time_to_recover_ms == Measurement::Never => {

@@ -58,7 +58,7 @@ fn totals_and_recovery_time_equal_the_analysis() {
     assert_eq!(deliveries, Some(float(delivered.count() as u64)));
     let row = analysis
         .rows()
-        .find(|row| row.is_summary() && row.class == "send")
+        .find(|row| row.is_summary() && row.class.name() == "send")
         .unwrap();
     let seconds = row.time_to_recover_ms.value().unwrap() / 1e3;
     assert_eq!(

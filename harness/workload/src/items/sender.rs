@@ -53,7 +53,7 @@ fn probing(loads: &[LoadSpec]) -> Option<(usize, f64)> {
     loads
         .iter()
         .enumerate()
-        .find_map(|(number, load)| Some((number, load.probe?.per_s)))
+        .find_map(|(number, load)| Some((number, load.probe?.per_s())))
 }
 
 /// Returns every log that the workload writes to.
@@ -134,7 +134,7 @@ pub(super) fn start(shared: &Arc<Shared>, executor: &Executor) -> Result<Dispatc
         let gap = Duration::from_secs_f64(1.0 / per_s.clamp(1e-3, 1e6));
         let shards = u32::try_from(shared.probes.len()).unwrap_or(u32::MAX).max(1);
         for (turn, (shard, log)) in (0u32..).zip(&shared.probes) {
-            let spec = ScheduleSpec::Constant { per_s };
+            let spec = ScheduleSpec::constant(per_s);
             schedules.add(schedule(
                 &spec,
                 begin.plus(gap * turn / shards),

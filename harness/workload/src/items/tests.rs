@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
+use firedrill_core::base::Rate;
 use firedrill_core::history::{Header, Operation, ReadItem, RegisterOperation, RegisterReply};
 
 use super::*;
 use crate::{
-    ProbeSpec, ReadMode, RetrySpec, Route, ScheduleSpec,
+    ReadMode, RetrySpec, Route, ScheduleSpec,
     client::{AttemptResult, Put, RegisterRequest},
 };
 
@@ -51,11 +52,11 @@ pub(super) fn load(class: Class, users: u32, probe: bool) -> LoadSpec {
         topics: 0,
         consumer_groups: false,
         size_bytes: 64,
-        schedule: ScheduleSpec::Constant { per_s: 100.0 },
+        schedule: ScheduleSpec::constant(100.0),
         retry: RetrySpec::default(),
         op_timeout_ms: 500,
         in_flight_max: 100,
-        probe: probe.then_some(ProbeSpec { per_s: 10.0 }),
+        probe: probe.then_some(Rate::new(10.0)),
         request: None,
         settings: serde_json::Map::new(),
     }
@@ -166,7 +167,7 @@ async fn timeout_records_how_far_that_attempt_got() {
 /// Stalls the harness for 300 ms under a load of `per_s`, and returns the attempts.
 async fn stall_at(per_s: f64) -> Vec<Operation> {
     let spec = LoadSpec {
-        schedule: ScheduleSpec::Constant { per_s },
+        schedule: ScheduleSpec::constant(per_s),
         in_flight_max: u32::MAX,
         ..load(Class::Request, 1, true)
     };

@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use firedrill_core::{
-    base::lock,
+    base::{HumanDuration, lock},
     history::{LOST_REASON_DISCONNECTED, LOST_REASON_RESTARTED, SessionChange},
 };
 use rand_chacha::ChaCha8Rng;
@@ -23,8 +23,8 @@ use crate::{RetrySpec, back_off, client::CallFailure, retry::RETRY_AFTER_MAX};
 /// Reconnect backoff with full jitter, like a real client's.
 const RECONNECT: RetrySpec = RetrySpec {
     attempts: u32::MAX,
-    base_ms: 50,
-    cap_ms: 2000,
+    base: Some(HumanDuration::from_millis(50)),
+    cap: Some(HumanDuration::from_millis(2000)),
     budget_percent: 0,
     budget_per_s: 0,
     back_off: true,

@@ -85,7 +85,7 @@ impl Source {
         let gap = Duration::from_secs_f64(1.0 / per_s.clamp(1e-3, 1e6));
         let count = u32::try_from(generators.len()).unwrap_or(u32::MAX);
         (0..count).zip(generators).map(move |(turn, generate)| Self {
-            schedule: ScheduleSpec::Constant { per_s },
+            schedule: ScheduleSpec::constant(per_s),
             offset: gap * turn / count,
             in_flight_max: None,
             generate: Box::new(generate),

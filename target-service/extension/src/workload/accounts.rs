@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use firedrill_core::{
-    base::Nanos,
+    base::{HumanDuration, Nanos},
     history::{Class, Subject},
 };
 use firedrill_workload::{
@@ -27,8 +27,8 @@ pub(super) fn setup_policy(timeout: Duration) -> AttemptPolicy {
     AttemptPolicy {
         retry: RetrySpec {
             attempts: 30,
-            base_ms: 50,
-            cap_ms: 2000,
+            base: Some(HumanDuration::from_millis(50)),
+            cap: Some(HumanDuration::from_millis(2000)),
             ..RetrySpec::default()
         },
         timeout,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::Nanos,
+    base::{HumanDuration, Nanos},
     history::{Event, ReadBack, SessionChange},
 };
 use firedrill_workload::{
@@ -45,8 +45,8 @@ const ACCOUNTS_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 const UNLIMITED_RETRIES: RetrySpec = RetrySpec {
     attempts: u32::MAX,
-    base_ms: 20,
-    cap_ms: 500,
+    base: Some(HumanDuration::from_millis(20)),
+    cap: Some(HumanDuration::from_millis(500)),
     budget_percent: 0,
     budget_per_s: 0,
     back_off: true,

@@ -169,7 +169,7 @@ async fn log_in_all(chat: &Arc<ChatState>) -> Result<(), WorkloadError> {
         .plan
         .login_per_s
         .map_or(LOG_INS_PER_S, |limit| limit * LOG_IN_SHARE);
-    let spec = ScheduleSpec::Constant { per_s };
+    let spec = ScheduleSpec::constant(per_s);
     let mut schedule = Schedule::new(&spec, engine.clock.now(), &engine.streams, "log-ins")
         .map_err(|e| WorkloadError::context("invalid login schedule", e))?;
     let mut tasks = JoinSet::new();

@@ -16,5 +16,5 @@ pub(super) fn probing(loads: &[LoadSpec]) -> Option<(usize, f64)> {
     loads
         .iter()
         .enumerate()
-        .find_map(|(number, load)| Some((number, load.probe?.per_s)))
+        .find_map(|(number, load)| Some((number, load.probe?.per_s())))
 }

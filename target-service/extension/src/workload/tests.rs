@@ -17,12 +17,12 @@ use firedrill_analysis::{
     window::History,
 };
 use firedrill_core::{
-    base::Nanos,
+    base::{Nanos, Rate},
     history::{Delivered, Event, Header, Operation, Outcome, ReadBack, SessionChange, Subject},
 };
 use firedrill_proto::chat::v1::{PeerMessage, SubscribeRequest};
 use firedrill_workload::{
-    ProbeSpec, RetrySpec, ScheduleSpec, Workload as _,
+    RetrySpec, ScheduleSpec, Workload as _,
     client::{AttemptResult, CallFailure},
     messaging::MessagingWorkload,
 };
@@ -236,11 +236,11 @@ fn load() -> LoadSpec {
         topics: 0,
         consumer_groups: false,
         size_bytes: 64,
-        schedule: ScheduleSpec::Constant { per_s: 100.0 },
+        schedule: ScheduleSpec::constant(100.0),
         retry: RetrySpec::default(),
         op_timeout_ms: 500,
         in_flight_max: 1000,
-        probe: Some(ProbeSpec { per_s: 10.0 }),
+        probe: Some(Rate::new(10.0)),
         request: None,
         settings: serde_json::Map::new(),
     }

@@ -48,7 +48,7 @@ impl Checker for NodeRecovery {
         let membership = history.membership_at(&system.name, history.ended);
         let joined = |node: &str| membership.get(node) == Some(&true);
         for node in membership.keys().copied().filter(|node| joined(node)) {
-            let judged = |it: &NodeResult<'_>| {
+            let judged = |it: &NodeResult| {
                 it.node == node && matches!(it.state, NodeState::Serving | NodeState::Degraded | NodeState::Broken)
             };
             if results.iter().any(judged) || history.plan().expect.is_standby(&system.name, node) {
@@ -63,7 +63,7 @@ impl Checker for NodeRecovery {
             }
         }
         for result in results {
-            let (node, sent, errors) = (result.node, result.at_end.sent, result.at_end.errors);
+            let (node, sent, errors) = (result.node.as_str(), result.at_end.sent, result.at_end.errors);
             if history.plan().expect.is_standby(&system.name, node) {
                 continue;
             }
@@ -72,7 +72,7 @@ impl Checker for NodeRecovery {
             } else {
                 "served in the steady state"
             };
-            let error = result.last_error.unwrap_or_default();
+            let error = result.last_error.as_deref().unwrap_or_default();
             if let Some(fault) = &result.still_down_at {
                 tally.inconclusive(|| {
                     format!("{node} was still failing when fault {fault} began, although earlier faults were healed; it is broken, or needs more time between the steps")
@@ -234,7 +234,11 @@ fn reports_replica(history: &History, system: &SystemView, node: &str) -> bool {
 }
 
 /// Returns whether a node that speaks the load's protocol still fails health checks. A standby and a broken node both do.
-fn may_be_broken(result: &NodeResult<'_>, ready_over_http: bool) -> bool {
-    let answered = ready_over_http || matches!(result.last_error.and_then(ErrorCode::of), Some(ErrorCode::Status(_)));
+fn may_be_broken(result: &NodeResult, ready_over_http: bool) -> bool {
+    let answered = ready_over_http
+        || matches!(
+            result.last_error.as_deref().and_then(ErrorCode::of),
+            Some(ErrorCode::Status(_))
+        );
     result.health_checks.errors > 0 && result.at_end.errors > 0 && (answered || result.state == NodeState::Replaced)
 }

@@ -9,7 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
-    history::{Class, FaultWindow, Migration, MigrationMove, MigrationPhase, Outcome, Phase, ProgressCounts},
+    history::{
+        Class, FaultWindow, Migration, MigrationEnd, MigrationMove, MigrationPhase, Outcome, Phase, ProgressCounts,
+    },
 };
 use serde::{Deserialize, Serialize};
 
@@ -66,8 +68,8 @@ pub struct OperationMetrics {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation: Option<u64>,
     /// `completed`, `aborted`, `stopped` or `unknown`.
-    #[serde(deserialize_with = "crate::static_name::read")]
-    pub outcome: crate::static_name::StaticName,
+    #[schemars(with = "String")]
+    pub outcome: MigrationEnd,
     /// Why the operation ended as it did.
     pub reason: String,
     /// When it began, in milliseconds since the start of the run.
@@ -145,8 +147,8 @@ pub struct MoveMetrics {
     /// The destination node.
     pub to: String,
     /// `completed`, `aborted` or `unknown`.
-    #[serde(deserialize_with = "crate::static_name::read")]
-    pub outcome: crate::static_name::StaticName,
+    #[schemars(with = "String")]
+    pub outcome: MigrationEnd,
     /// Its phases, in order.
     pub phases: Vec<MovePhaseMetrics>,
     /// Longest time without a success for this shard during its cut-over. Null if there was no traffic then.
@@ -327,7 +329,7 @@ fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -
         kind: it.kind.clone(),
         system: it.system.clone(),
         operation: it.operation,
-        outcome: it.ended.as_ref().map_or("unknown", |(how, ..)| how.as_str()),
+        outcome: it.ended.as_ref().map_or(MigrationEnd::Unknown, |(how, ..)| *how),
         reason: match &it.ended {
             Some((.., reason)) => reason.clone(),
             None => fault.map(|fault| fault.evidence.clone()).unwrap_or_default(),
@@ -378,7 +380,7 @@ fn move_metrics(requests: &[&Traffic<'_>], one: &MigrationMove, ended: Nanos) ->
         part: one.group.clone(),
         from: one.from.clone(),
         to: one.to.clone(),
-        outcome: one.ended.map_or("unknown", |(how, _)| how.as_str()),
+        outcome: one.ended.map_or(MigrationEnd::Unknown, |(how, _)| how),
         phases: one
             .phases
             .iter()
@@ -530,7 +532,10 @@ mod tests {
     #[test]
     fn clean_move_has_no_client_impact() {
         let one = metrics_with(Vec::new(), |_| {});
-        assert_eq!((one.outcome, one.operation, one.failed), ("completed", Some(3), 0));
+        assert_eq!(
+            (one.outcome, one.operation, one.failed),
+            (MigrationEnd::Completed, Some(3), 0)
+        );
         assert!((one.lasted_ms - 2500.0).abs() < 0.1 && (one.catch_up_ms.unwrap() - 2000.0).abs() < 0.1);
         assert!(one.cut_over_gap_ms.unwrap() <= 60.0, "{one:?}");
         assert!(one.copy_extra_p99_ms.unwrap().abs() < 1.0, "{one:?}");
@@ -581,7 +586,10 @@ mod tests {
         };
         let own = compute_metrics("shard:0");
         let [one] = &own.moves[..] else { panic!("{own:?}") };
-        assert_eq!((one.operation, &*one.part, one.outcome), (9, "shard:0", "completed"));
+        assert_eq!(
+            (one.operation, &*one.part, one.outcome),
+            (9, "shard:0", MigrationEnd::Completed)
+        );
         let gap = one.cut_over_gap_ms.unwrap();
         assert!((290.0..400.0).contains(&gap) && !one.cut_over_gap_open, "{one:?}");
         // The bound is twice the request spacing plus the latency of the operation that ended the gap.
@@ -728,7 +736,7 @@ mod tests {
         let mut events = script.events();
         events.push(ended(7500, MigrationEnd::Unknown));
         let found = operations(&History::new(script.header(), events));
-        assert_eq!((found.len(), found[0].outcome), (1, "unknown"));
+        assert_eq!((found.len(), found[0].outcome), (1, MigrationEnd::Unknown));
         assert!(found[0].phases.is_empty() && found[0].cut_over_gap_ms.is_none());
     }
 

@@ -67,9 +67,9 @@ struct SharedMetrics {
 /// Filters `rows` to one fault, all clients, and the classes that the plan's loads generate, including their deliveries.
 #[must_use]
 pub fn rows_of(history: &History, fault: &str, rows: impl IntoIterator<Item = Row>) -> Vec<Row> {
-    let is_loaded = |class: &str| history.plan().loads.iter().any(|load| load.class.name() == class);
-    let delivers = is_loaded(Class::Send.name()) || is_loaded(Class::Put.name());
-    let is_planned = |row: &Row| is_loaded(row.class) || (delivers && row.class == Class::Deliver.name());
+    let is_loaded = |class: Class| history.plan().loads.iter().any(|load| load.class == class);
+    let delivers = is_loaded(Class::Send) || is_loaded(Class::Put);
+    let is_planned = |row: &Row| is_loaded(row.class) || (delivers && row.class == Class::Deliver);
     rows.into_iter()
         .filter(|row| row.fault == fault && row.group == ALL_CLIENTS && is_planned(row))
         .collect()
@@ -153,8 +153,7 @@ pub(crate) fn analyze(
     }
     found.rows.sort_by_cached_key(|row| {
         let episode_index = positions.get(row.fault.as_str());
-        let class = Class::named(row.class);
-        (episode_index, class, row.group != ALL_CLIENTS, row.group.clone())
+        (episode_index, row.class, row.group != ALL_CLIENTS, row.group.clone())
     });
     found
 }
@@ -167,7 +166,7 @@ fn complete(mut row: Row, episode: &Episode, shared: &SharedMetrics, sessions_ba
     row.replica_catch_up_ms = episode.widen(episode.heal(), shared.replica_catch_up);
     row.time_to_first_success_ms = episode.up_to_recovery(row.time_to_first_success_ms, row.time_to_recover_ms);
     // Only deliveries have a backlog, so full recovery is reported for that class.
-    if row.class == Class::Deliver.name() {
+    if row.class == Class::Deliver {
         row.time_to_full_recovery_ms = full_recovery([
             row.time_to_recover_after_heal_ms,
             row.sessions_back_after_heal_ms,

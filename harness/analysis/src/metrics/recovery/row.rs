@@ -6,19 +6,12 @@ use firedrill_core::{
     base::expr::{Metric, metric_named},
     history::Class,
 };
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use crate::metrics::{
     Measurement,
     recovery::{episode::RUN, gaps::ClientGaps, sample::ALL_CLIENTS},
 };
-
-/// An alias, because serde would borrow a `&str` from its input.
-type ClassName = &'static str;
-
-fn class_name<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClassName, D::Error> {
-    Class::deserialize(deserializer).map(Class::name)
-}
 
 /// One row of the recovery table. Times without `_after_heal` count from the fault's effect.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -28,8 +21,8 @@ pub struct Row {
     /// The system.
     pub system: String,
     /// The operation class.
-    #[serde(deserialize_with = "class_name")]
-    pub class: ClassName,
+    #[schemars(with = "String")]
+    pub class: Class,
     /// `all`, or a label such as `zone:europe`.
     pub group: String,
     /// Whether the fault needed healing, so that metrics from the heal apply.

@@ -303,7 +303,7 @@ impl RowBuilder<'_> {
         Row {
             fault: episode.fault.clone(),
             system: self.system.name.clone(),
-            class: self.class.name(),
+            class: self.class,
             group: self.group.to_owned(),
             heals: episode.heals,
             time_to_impact_ms: impact,

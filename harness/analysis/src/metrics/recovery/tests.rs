@@ -86,7 +86,7 @@ pub(crate) fn episode(effective_ms: u64, healed_ms: Option<u64>, horizon_ms: u64
 
 fn row<'a>(rows: &'a [Row], fault: &str, class: &str, group: &str) -> &'a Row {
     rows.iter()
-        .find(|r| r.fault == fault && r.class == class && r.group == group)
+        .find(|r| r.fault == fault && r.class.name() == class && r.group == group)
         .unwrap_or_else(|| panic!("no row {fault}/{class}/{group}"))
 }
 
@@ -313,8 +313,11 @@ fn too_few_operations_are_unresolved() {
 #[test]
 fn groups_have_their_own_rows() {
     let rows = rows(Script::default().header(), Script::default().events());
-    assert!(rows.iter().any(|r| r.group == "zone:east" && r.class == "deliver"));
-    assert!(rows.iter().any(|r| r.group == "zone:west" && r.class == "send"));
+    assert!(
+        rows.iter()
+            .any(|r| r.group == "zone:east" && r.class.name() == "deliver")
+    );
+    assert!(rows.iter().any(|r| r.group == "zone:west" && r.class.name() == "send"));
 }
 
 /// One calibration case: the script and the expected values.

@@ -9,13 +9,13 @@ use super::{
     errors, extension,
     faults::{FaultSummary, ms},
     model::{RunResult, SCHEMA},
-    nodes, pod_restarts,
+    pod_restarts,
 };
 use crate::{
     checks::{DataLoss, Finding, Verdict},
     metrics::repeated::repeated,
-    verdict::reason::Reason,
-    window::History,
+    verdict::{reason::Reason, validity::driver_failure},
+    window::{History, node_results},
 };
 
 const SIMULATED: &str = "this run was simulated: its times exclude CPU, disk and TCP costs";
@@ -54,7 +54,10 @@ pub(in crate::verdict) fn assemble(history: &History, judged: RunResult) -> RunR
         pod_restarts: pod_restarts::breakdowns(history, &judged.rows),
         section_lines: sections.iter().flat_map(|it| it.lines.clone()).collect(),
         sections: sections.into_iter().map(|it| (it.key.to_owned(), it.json)).collect(),
-        nodes: nodes::summaries(history),
+        // If a driver failed, the errors may be the driver's own.
+        nodes: (history.systems.values().filter(|_| driver_failure(history).is_none()))
+            .flat_map(|it| node_results(history, it))
+            .collect(),
         errors: errors::most_common(history),
         reproduce: reproduce(history),
         writes,

@@ -11,7 +11,7 @@ mod errors;
 mod extension;
 mod faults;
 mod model;
-mod nodes;
+
 mod pod_restarts;
 
 pub(super) use assemble::assemble;
@@ -20,5 +20,5 @@ pub use errors::CommonError;
 pub use extension::{Registered, ReportExtension, Section};
 pub use faults::FaultSummary;
 pub use model::{RunResult, SCHEMA};
-pub use nodes::NodeSummary;
+
 pub use pod_restarts::RestartBreakdown;

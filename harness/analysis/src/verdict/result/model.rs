@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use firedrill_core::base::Exit;
 use serde::{Deserialize, Serialize};
 
-use super::{errors::CommonError, faults::FaultSummary, nodes::NodeSummary, pod_restarts::RestartBreakdown};
+use super::{errors::CommonError, faults::FaultSummary, pod_restarts::RestartBreakdown};
 use crate::{
     checks::{DataLoss, Finding, Verdict},
     metrics::{FaultDistribution, LoadSummary, admin::OperationMetrics, recovery::Row},
@@ -96,7 +96,7 @@ pub struct RunResult {
     /// Totals of the offered load.
     pub load: LoadSummary,
     /// Results for each node of an external system.
-    pub nodes: Vec<NodeSummary>,
+    pub nodes: Vec<crate::window::NodeResult>,
     /// The most common errors, the most frequent first.
     pub errors: Vec<CommonError>,
     /// The command that reproduces the run.

@@ -94,7 +94,10 @@ pub(super) async fn chat_recovers_in_containers() -> Result {
     load.steady(secs(1)).await?;
     let isolated = cluster.isolate(Target::Leader, Plane::Peer).await?;
     let recovery = isolated.recovered(secs(60)).await?;
-    assert!(recovery.rows.iter().any(|row| row.class == "deliver"), "{recovery}");
+    assert!(
+        recovery.rows.iter().any(|row| row.class.name() == "deliver"),
+        "{recovery}"
+    );
     isolated.heal().await?;
     cluster.kill(Target::Leader).await?.heal().await?;
     load.finish().await?.verdict()

@@ -157,7 +157,7 @@ pub(super) fn leader_kills_wait_for_replicas_and_measure_failover_without_terms(
     assert!(pause >= SYNC_TIME - Duration::from_millis(100), "{pause:?}");
     let row = analysis
         .rows()
-        .find(|row| row.fault == first.id && row.class == "deliver")
+        .find(|row| row.fault == first.id && row.class.name() == "deliver")
         .unwrap();
     assert!(
         row.failover_ms.value().is_some() && row.detect_ms.value().is_none(),

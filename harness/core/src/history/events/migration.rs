@@ -101,7 +101,7 @@ pub struct ProgressCounts {
 }
 
 /// How an operation ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MigrationEnd {
     /// It ran to completion.
@@ -111,6 +111,7 @@ pub enum MigrationEnd {
     /// It stopped partway because continuing was unsafe.
     Stopped,
     /// It was not observed to end.
+    #[default]
     Unknown,
 }
 

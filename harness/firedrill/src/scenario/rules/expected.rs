@@ -2,7 +2,7 @@
 
 use firedrill_analysis::checks as check;
 use firedrill_core::base::{
-    Exit, Expr, HumanDuration,
+    Class, Exit, Expr, HumanDuration,
     expr::{Metric, Op, Scope},
 };
 
@@ -132,7 +132,10 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
         findings.add(path, problem);
     }
     findings.check(
-        expr.metric.id != Metric::Lost || matches!(&*expr.class, "deliver" | "put" | "send"),
+        expr.metric.id != Metric::Lost
+            || [Class::Deliver, Class::Put, Class::Send]
+                .into_iter()
+                .any(|it| expr.is_about(it)),
         path,
         || {
             format!(
@@ -141,7 +144,7 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
             )
         },
     );
-    let has_sessions = matches!(&*expr.class, "deliver" | "send");
+    let has_sessions = expr.is_about(Class::Deliver) || expr.is_about(Class::Send);
     findings.check(has_sessions || expr.metric.id != Metric::Disconnects, path, || {
         format!(
             "`{}.disconnects` is never measured; only a `send` load has sessions, so use `send.disconnects`",
@@ -149,7 +152,7 @@ fn expression(scenario: &Scenario, expr: &Expr, scope: Scope, path: &str, findin
         )
     });
     let is_delivery_metric = matches!(expr.metric.id, Metric::Drained | Metric::TimeToFullRecovery);
-    findings.check(!is_delivery_metric || expr.class == "deliver", path, || {
+    findings.check(!is_delivery_metric || expr.is_about(Class::Deliver), path, || {
         let name = expr.metric.name;
         format!(
             "`{}.{name}` is never measured; only deliveries have a backlog, so use `deliver.{name}`",

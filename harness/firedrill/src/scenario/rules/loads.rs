@@ -7,7 +7,7 @@ use firedrill_core::{
     history::{Class, Trigger},
     plan::Order,
 };
-use firedrill_workload::{ReadMode, RegisterSettings};
+use firedrill_workload::{ReadMode, RegisterSettings, RequestSpec, RetrySpec, ScheduleSpec};
 use hyper::{
     Method, Uri,
     header::{HeaderName, HeaderValue},
@@ -15,7 +15,7 @@ use hyper::{
 
 use crate::scenario::{
     ClientKind, Findings, GuaranteeEntry, Scenario, SystemEntry, SystemKind,
-    load::{LoadEntry, RequestEntry, RetryEntry, Schedule, SendEntry, budget_per_s, budget_percent},
+    load::{LoadEntry, SendEntry},
     load_kind::{LoadContext, LoadKind, LoadOutline},
 };
 
@@ -157,14 +157,14 @@ fn system_of<'a>(scenario: &'a Scenario, load: &'a LoadEntry) -> Option<&'a str>
 
 /// Checks that request loads on one system differ only in `sessions`, because they share one client.
 fn same_request(scenario: &Scenario, index: usize, path: &str, findings: &mut Findings<'_>) {
-    let request = |load: &LoadEntry| load.request.clone().map(|it| RequestEntry { sessions: 0, ..it });
+    let request = |load: &LoadEntry| load.request.clone();
     let load = &scenario.load[index];
     let earlier = scenario.load[..index]
         .iter()
         .filter(|it| system_of(scenario, it) == system_of(scenario, load))
         .find_map(request);
     if let Some((earlier, own)) = earlier.zip(request(load)) {
-        findings.check(earlier == own, &format!("{path}.request"), || {
+        findings.check(earlier.is_same_request(&own), &format!("{path}.request"), || {
             "a system takes one kind of request; make this equal to the earlier load's, or use two scenarios".to_owned()
         });
     }
@@ -193,7 +193,7 @@ fn supported_operations(system: &SystemEntry) -> Vec<&'static str> {
     classes.iter().map(|class| class.name()).collect()
 }
 
-fn http_request(request: &RequestEntry, path: &str, findings: &mut Findings<'_>) {
+fn http_request(request: &RequestSpec, path: &str, findings: &mut Findings<'_>) {
     if let Some(target) = request.path.as_ref().filter(|it| !it.is_empty()) {
         findings.check(target.parse::<Uri>().is_ok(), &format!("{path}.path"), || {
             format!("`{target}` is not a valid path; start with `/` and percent-encode spaces")
@@ -293,6 +293,7 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
                 "sessions" => continue,
                 "path" => &[ClientKind::Http, ClientKind::GrpcHealth][..],
                 "send" => &[ClientKind::Tcp],
+                "key_scope" => &[],
                 "expect" => &[ClientKind::Tcp, ClientKind::Http],
                 _ => &[ClientKind::Http],
             };
@@ -312,17 +313,21 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
     if let Some(count) = load.in_flight_max {
         findings.check_range(&format!("{path}.in_flight_max"), count, 1..=1_000_000);
     }
-    if let Schedule::Steps(steps) = &load.rate {
+    if let ScheduleSpec::Steps(steps) = &load.rate {
         findings.check((1..=100).contains(&steps.len()), &format!("{path}.rate.steps"), || {
             format!("{} steps are out of range; use 1 to 100", steps.len())
         });
     }
 }
 
-fn retry(retry: &RetryEntry, path: &str, findings: &mut Findings<'_>) {
+fn retry(retry: &RetrySpec, path: &str, findings: &mut Findings<'_>) {
     for (key, value, default) in [
-        ("budget_percent", retry.budget_percent, budget_percent()),
-        ("budget_per_s", retry.budget_per_s, budget_per_s()),
+        (
+            "budget_percent",
+            retry.budget_percent,
+            RetrySpec::default().budget_percent,
+        ),
+        ("budget_per_s", retry.budget_per_s, RetrySpec::default().budget_per_s),
     ] {
         findings.check(retry.budget || value == default, &format!("{path}.retry.{key}"), || {
             format!("`{key}: {value}` has no effect with `budget: false`; remove one of them")

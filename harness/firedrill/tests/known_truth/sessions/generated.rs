@@ -498,14 +498,16 @@ async fn check(seed: u64) -> bool {
     if script.bug == Bug::None && (script.features.shards == NODES || script.has_dependent) {
         let system = if script.has_dependent { "second" } else { "main" };
         let mut rows = results.rows.iter();
-        let row = rows.find(|it| it.system == system && it.class == "send").unwrap();
+        let row = rows
+            .find(|it| it.system == system && it.class.name() == "send")
+            .unwrap();
         for name in ["time_to_first_success", "time_to_recover"] {
             let error = row.metric(name).unwrap().value().unwrap() - f64::from(script.lasts_ms);
             assert!(error.abs() < 300.0, "{name} is off by {error} ms in {what}");
         }
     }
     if script.bug == Bug::WaitsForCrashedNode && script.later_step.is_some() {
-        let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
+        let row = results.rows.iter().find(|it| it.class.name() == "deliver").unwrap();
         assert!(
             row.worst_gap_ms.value() < Some(f64::from(script.lasts_ms) + 300.0),
             "{:?} of {what}",
@@ -518,7 +520,7 @@ async fn check(seed: u64) -> bool {
     }
     if script.bug == Bug::RefusesLoginsForPausedConsumer {
         // They are released at 4 s, and cannot log in until 16 s.
-        let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
+        let row = results.rows.iter().find(|it| it.class.name() == "deliver").unwrap();
         assert!(
             row.downtime_ms.value() > Some(10_000.0),
             "{:?} of {what}",
@@ -548,7 +550,7 @@ async fn check(seed: u64) -> bool {
     );
 
     if matches!(script.bug, Bug::None | Bug::RefusesSome) && !has_crash {
-        let row = results.rows.iter().find(|it| it.class == "deliver").unwrap();
+        let row = results.rows.iter().find(|it| it.class.name() == "deliver").unwrap();
         // After a disconnect, messages wait for the logins, which the broker takes one at a time.
         let logins = state.logins.iter().filter(|it| it.0 <= script.users).count() - script.users * script.devices;
         let most = (LOGIN * logins as u32).as_secs_f64() * 1e3;

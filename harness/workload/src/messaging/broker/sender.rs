@@ -45,7 +45,7 @@ pub(super) fn sources(shared: &Arc<Shared>) -> Vec<Source> {
         sources.push(Source::load(spec, sender(None)));
         if let Some(probe) = spec.probe {
             let conversations = shared.population.probes.iter();
-            sources.extend(Source::probes(probe.per_s, conversations.map(|it| sender(Some(*it)))));
+            sources.extend(Source::probes(probe.per_s(), conversations.map(|it| sender(Some(*it)))));
         }
     }
     sources

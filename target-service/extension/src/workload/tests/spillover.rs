@@ -21,7 +21,7 @@ async fn unserved_users_spill_over_once_and_some_return() {
     };
     let at_t = LoadSpec {
         system: "t".to_owned(),
-        schedule: ScheduleSpec::Constant { per_s: 5.0 },
+        schedule: ScheduleSpec::constant(5.0),
         settings: settings(json!({"spillover": {"of": "w", "after": format!("{AFTER_MS}ms"), "return_percent": 50}})),
         ..sign_up_load()
     };
@@ -136,7 +136,7 @@ async fn unserved_users_of_another_kind_of_system_leave_after_timeout_and_stop_s
         system: "w".to_owned(),
         class: Class::Request,
         users: 50,
-        schedule: ScheduleSpec::Constant { per_s: 50.0 },
+        schedule: ScheduleSpec::constant(50.0),
         probe: None,
         retry: RetrySpec {
             attempts: 1,
