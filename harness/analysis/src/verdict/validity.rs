@@ -286,8 +286,10 @@ fn check_external_resume(history: &History, system: &str, problems: &mut Vec<Str
 /// Returns when the last node came back that was not serving, or not in sync, at the time `healed`. A node that never
 /// comes back does not count.
 fn nodes_back_at(system: &SystemView, healed: Nanos) -> Nanos {
-    let checks = system.health_checks.iter().filter(|it| it.sent >= healed);
-    let checks = checks.map(|it| (true, &it.node, it.done, it.error.is_none()));
+    let checks = system.health.iter().flat_map(|(node, health)| {
+        let periods = health.periods.iter().filter(|it| it.last_sent >= healed);
+        periods.map(move |it| (true, node, it.first_done, it.error.is_none()))
+    });
     let reports = system.observed[system.observed.partition_point(|it| it.at < healed)..].iter();
     let is_in_sync = |it: &Observed| it.status.is_some() && it.groups().iter().all(|it| it.in_sync != Some(false));
     let reports = reports.map(|it| (false, &it.node, it.at, is_in_sync(it)));

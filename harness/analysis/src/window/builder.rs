@@ -20,7 +20,7 @@ use firedrill_core::{
 use super::{
     Entry, History, Input, SessionUpdate, Sighting, Source, StoredRead, SystemView,
     counts::OperationCounts,
-    extension, host,
+    extension, health, host,
     node_requests::{NodeRequests, Request},
     queue::{BATCH, Patience, Queue, Waiting},
     quiet::Activity,
@@ -320,7 +320,7 @@ impl HistoryBuilder {
             }
             Event::HealthCheck(event) => {
                 let (system, feed) = self.system(&event.system);
-                system.health_checks.push(event.clone());
+                health::add_check(&mut system.health, event);
                 if event.error.is_some() {
                     feed.activity.add(at);
                 }
@@ -736,13 +736,8 @@ impl HistoryBuilder {
 }
 
 impl SystemView {
-    /// Drops the passed health checks of a quiet `period`, and its status samples among the first `seen`. Returns the number of
-    /// those samples.
+    /// Drops the status samples of a quiet `period` that are among the first `seen`, and returns their number.
     fn drop_samples(&mut self, period: Range<Nanos>, seen: usize) -> usize {
-        let first = self.health_checks.partition_point(|it| it.done < period.start);
-        self.health_checks
-            .extract_if(first.., |it| it.error.is_none() && period.contains(&it.done))
-            .for_each(drop);
         let first = self.observed[..seen].partition_point(|it| it.at < period.start);
         let dropped = self
             .observed

@@ -157,16 +157,6 @@ fn still_down_at(node: &Node, calms: &[Calm<'_>]) -> Option<String> {
     down.min_by_key(|it| it.position).map(|it| it.fault.to_owned())
 }
 
-/// Returns how many of a node's health checks in a row had failed at the end, counted from `from`.
-fn failed_checks(system: &SystemView, node: &str, from: Nanos) -> usize {
-    let own = system
-        .health_checks
-        .iter()
-        .filter(|it| it.node == node && it.sent >= from);
-    let last_success = own.clone().filter(|it| it.error.is_none()).map(|it| it.sent).max();
-    own.filter(|it| Some(it.sent) > last_success).count()
-}
-
 /// The instants that bound the baseline and the final window.
 struct Windows {
     first_fault: Nanos,
@@ -218,7 +208,8 @@ pub fn node_results(history: &History, system: &SystemView) -> Vec<NodeResult> {
         last.iter().for_each(|it| at_end.add(it));
         let down = baseline.error_rate() <= CLEAN_RATE_MAX && time_down(last) > history.stable_for().mul_f64(TOLERANCE);
         // With sessions, a node may acknowledge many sends and deliver none. Only its health checks show that.
-        let down = down || (!system.sessions.is_empty() && failed_checks(system, node, last_heal) >= FAILURES_MIN);
+        let down = down
+            || (!system.sessions.is_empty() && system.health.get(node).is_some_and(|it| it.keeps_failing(last_heal)));
         let state = match (baseline.any_ok(), at_end.worse_than(baseline) || down) {
             _ if windows.is_none() => NodeState::NotChecked,
             (_, false) if at_end.any_ok() => NodeState::Serving,
@@ -354,8 +345,14 @@ fn healthy_nodes(system: &SystemView, at: Nanos) -> usize {
         .flat_map(|it| &it.failed)
         .filter_map(|it| it.node.as_deref());
     let mut is_healthy = BTreeMap::from_iter(attempted.chain(refusing).map(|node| (node, true)));
-    for check in system.health_checks.iter().filter(|it| it.done < at) {
-        is_healthy.insert(&check.node, check.error.is_none());
+    for (node, health) in &system.health {
+        is_healthy.extend(
+            health
+                .periods
+                .iter()
+                .rfind(|it| it.first_done < at)
+                .map(|it| (node.as_str(), it.error.is_none())),
+        );
     }
     is_healthy.into_values().filter(|it| *it).count()
 }

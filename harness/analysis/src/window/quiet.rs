@@ -1,4 +1,4 @@
-//! Finds the times in which nothing happened to a system. Their status samples and passed health checks are dropped.
+//! Finds the times in which nothing happened to a system. Their status samples are dropped.
 //!
 //! *Activity* is a fault, a heal, a phase, a process event, a session change, a failed health check, a change of role, or a
 //! replica that lags. A time is *quiet* if there is no activity within a margin around it. For example, with a leader kill from

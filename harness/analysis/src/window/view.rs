@@ -13,14 +13,14 @@ use std::{
 use firedrill_core::{
     base::{LookupMap, Nanos},
     history::{
-        Custom, CustomEvent, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind, Header, HealthCheck, HostSample,
-        Migration, Notification, Observed, Phase, Phases, ProcessEvent, SessionChange, TraceIds,
+        Custom, CustomEvent, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind, Header, HostSample, Migration,
+        Notification, Observed, Phase, Phases, ProcessEvent, SessionChange, TraceIds,
     },
     plan::RecordedPlan,
 };
 
 use super::{
-    Device, HistoryBuilder, Name, StoredRead, Stream, Totals, audit::Audit, counts::OperationCounts,
+    Device, HistoryBuilder, Name, NodeHealth, StoredRead, Stream, Totals, audit::Audit, counts::OperationCounts,
     deliveries::Arrivals, name::Names, node_requests::NodeRequests, operations::Operations, reads::ReadEvidence,
 };
 
@@ -70,8 +70,8 @@ pub struct SystemView {
     pub guarantee: Option<Guarantee>,
     /// The other systems whose faults can cause an outage of this one.
     pub affected_by: BTreeSet<String>,
-    /// Health checks of its nodes, as recorded. Those that passed in a quiet time are dropped, as in [`SystemView::observed`].
-    pub health_checks: Vec<HealthCheck>,
+    /// The health checks of each node that had any.
+    pub health: BTreeMap<String, NodeHealth>,
     /// The first item id that more than one operation uses, which indicates a generator bug.
     pub item_conflict: Option<u64>,
     /// The first item whose write was recorded only after checkers had stopped waiting for it.

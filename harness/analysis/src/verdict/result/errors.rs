@@ -42,11 +42,12 @@ pub(super) fn most_common(history: &History) -> Vec<CommonError> {
             .filter(|it| it.0.is_none())
             .filter_map(|it| it.1)
             .collect();
-        let checks = system
-            .health_checks
-            .iter()
-            .filter(|it| served.contains(it.node.as_str()));
-        let checks = checks.map(|it| (it.error.as_deref(), Some(it.node.as_str()), 1));
+        let health = system.health.iter().filter(|(node, _)| served.contains(node.as_str()));
+        let checks = health.flat_map(|(node, it)| {
+            it.periods
+                .iter()
+                .map(|it| (it.error.as_deref(), Some(node.as_str()), it.count))
+        });
         for (error, node, count) in attempts.into_iter().chain(checks) {
             let Some(error) = error.filter(|_| !is_application_error(error)) else {
                 continue;

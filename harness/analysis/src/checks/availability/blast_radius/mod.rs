@@ -199,7 +199,7 @@ fn warn_of_unjudged_faults(history: &History, system: &SystemView, episodes: &Ep
         return;
     };
     let faults = Vec::from_iter(history.faults_of(&system.name).filter(|it| it.effective.is_some()));
-    let has_several_nodes = !system.health_checks.is_empty();
+    let has_several_nodes = !system.health.is_empty();
     let hits_one_of_several = |fault: &FaultWindow| fault.effects.scope == FaultScope::Nodes && has_several_nodes;
     let has_status = |fault: &FaultWindow| fault.targets.iter().all(|it| holds_replicas(system, it));
     let follows_too_soon = |fault: &FaultWindow| {
