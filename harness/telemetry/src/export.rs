@@ -2,15 +2,16 @@
 
 use std::{
     collections::BTreeSet,
+    convert::Infallible,
     io,
     sync::{Arc, Mutex, OnceLock},
     time::{Duration, SystemTime},
 };
 
-use firedrill_analysis::verdict::{RunAnalysis, analyze_events};
+use firedrill_analysis::verdict::{Analyzer, RunAnalysis};
 use firedrill_core::{
-    base::{RunClock, lock},
-    history::{Event, Header, RecordedHistory, Recorder, Subscription, TraceIds},
+    base::{Nanos, RunClock, lock},
+    history::{Event, Header, RecordedHistory, Recorder, Snapshots, Subscription, TraceIds},
 };
 use firedrill_otlp::{Health, Signal};
 use firedrill_report::{
@@ -107,13 +108,20 @@ pub async fn export(recorded: RecordedHistory) -> Result<usize, ExportError> {
         }
         None => Ok(()),
     };
+    let mut analyzer = Analyzer::live(header);
     for event in &events {
+        analyzer.observe(event);
         signals.on_event(event);
         if signals.output.spans.len() >= BATCH_MAX {
             send(std::mem::take(&mut signals.output.spans)).await?;
         }
     }
-    let mut last = signals.on_end(Some(&analyze_events(header, events, torn.as_deref())));
+    signals.metrics.on_snapshot(&analyzer.snapshot(Nanos(u64::MAX)));
+    let Ok(analysis) = analyzer.finish(torn.as_deref(), |each| {
+        events.iter().for_each(each);
+        Ok::<_, Infallible>(())
+    });
+    let mut last = signals.on_end(Some(&analysis));
     last.append(&mut signals.output.spans);
     send(last).await?;
     if let Some(metrics) = metrics {
@@ -147,9 +155,13 @@ impl Problems {
 }
 
 impl LiveExport {
-    /// Starts to follow `recorder`. Returns `None` if it has no header yet, or there is neither a collector nor a
+    /// Starts to follow `recorder` and the `snapshots` of its analysis. Returns `None` if the recorder has no header yet, or there is neither a collector nor a
     /// [`MetricsEndpoint`](crate::MetricsEndpoint). Errors are returned by [`LiveExport::finish`].
-    pub fn start(recorder: &Recorder, clients: impl Fn() -> ClientState + Send + 'static) -> Option<Self> {
+    pub fn start(
+        recorder: &Recorder,
+        snapshots: Snapshots,
+        clients: impl Fn() -> ClientState + Send + 'static,
+    ) -> Option<Self> {
         let header = recorder
             .header()
             .filter(|_| has_collector() || endpoint::is_listening())?
@@ -159,6 +171,7 @@ impl LiveExport {
         let problems = Arc::new(Problems::default());
         let mut follower = Follower {
             events: recorder.subscribe(0),
+            snapshots,
             clients: Box::new(clients),
             problems: Arc::clone(&problems),
         };
@@ -197,6 +210,7 @@ impl LiveExport {
 /// The thread's side of a [`LiveExport`].
 struct Follower {
     events: Subscription,
+    snapshots: Snapshots,
     clients: Box<dyn Fn() -> ClientState + Send>,
     problems: Arc<Problems>,
 }
@@ -250,6 +264,8 @@ impl Follower {
         loop {
             let analysis = tokio::time::timeout(POLL_INTERVAL, &mut analyzed).await;
             self.events.drain(|event| signals.on_event(event));
+            let snapshot = Arc::clone(&self.snapshots.borrow());
+            signals.metrics.on_snapshot(&snapshot);
             signals.metrics.on_clients((self.clients)());
             for span in signals.output.spans.drain(..) {
                 dropped += u64::from(matches!(queue.try_send(span), Err(mpsc::error::TrySendError::Full(_))));
@@ -309,7 +325,11 @@ mod tests {
         assert!(counter.contains("firedrill_check=\"phantom\""), "{counter}");
         assert_eq!(counter.rsplit(' ').next().unwrap().parse(), Ok(1.0));
 
-        let analysis = analyze_events(script.header(), [script.events(), vec![violation]].concat(), None);
+        let analysis = firedrill_analysis::verdict::analyze_events(
+            script.header(),
+            [script.events(), vec![violation]].concat(),
+            None,
+        );
         let whole = trace::run_trace(&analysis);
         assert!(whole.contains(&span));
         let rest = signals.on_end(Some(&analysis));

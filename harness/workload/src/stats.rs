@@ -139,7 +139,7 @@ impl WorkloadStats {
     /// Ends the steady phase, whose statistics are `steady`. From now on, a delivery is overdue after a second, or after the p99
     /// that `conditions` or the steady phase allow if that is longer.
     pub fn end_baseline(&self, steady: &Progress, conditions: &[Expr]) {
-        let is_limit = |it: &&Expr| it.class == Class::Deliver.name() && it.metric.id == Metric::P99;
+        let is_limit = |it: &&Expr| it.is_about(Class::Deliver) && it.metric.id == Metric::P99;
         let required = conditions.iter().filter(is_limit).map(|it| it.value).reduce(f64::min);
         let usual = steady.classes.get(&Class::Deliver).and_then(|it| it.steady_p99_ms);
         lock(&self.unfinished).deliveries.limit = usual.map(|usual| {

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
-    history::{Class, Delivered, Event, Operation, Outcome, Phase, Snapshot, Subject, Trigger},
+    history::{Class, ClassSnapshot, Delivered, Event, Operation, Outcome, Phase, Snapshot, Subject, Trigger},
 };
 
 use super::{Quantiles, fold::entry};
@@ -82,14 +82,22 @@ impl RecentLoad {
                     .is_some_and(|(acked, timeout)| arrival.at.since(acked) > timeout)
         };
         let item = arrival.item.filter(|_| is_first).and_then(|id| system.item(id));
-        if let Some(item) = item.filter(|it| !has_timed_out(it)) {
-            self.add(system, Class::Deliver, Outcome::Ok, item.intended, arrival.at);
+        match item {
+            Some(item) if has_timed_out(&item) => self.class(system, Class::Deliver).late += 1,
+            Some(item) => self.add(system, Class::Deliver, Outcome::Ok, item.intended, arrival.at),
+            None => {}
         }
     }
 
+    fn class(&mut self, system: &SystemView, class: Class) -> &mut ClassSnapshot {
+        entry(&mut self.snapshot.systems, &system.name, Default::default)
+            .classes
+            .entry(class)
+            .or_default()
+    }
+
     fn add(&mut self, system: &SystemView, class: Class, outcome: Outcome, intended: Nanos, done: Nanos) {
-        let classes = &mut entry(&mut self.snapshot.systems, &system.name, Default::default).classes;
-        classes.entry(class).or_default().add(outcome, intended, done);
+        self.class(system, class).add(outcome, intended, done);
         if outcome == Outcome::Ok && self.steady_since.is_some_and(|since| intended >= since) {
             entry(&mut self.steady, &system.name, Default::default)
                 .entry(class)
@@ -117,10 +125,7 @@ impl RecentLoad {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_core::history::{
-        ClassSnapshot,
-        synthetic::{Effect, OutageSpec, Script},
-    };
+    use firedrill_core::history::synthetic::{Effect, OutageSpec, Script};
 
     use super::*;
     use crate::{metrics::recovery::tests::at, verdict::Analyzer};

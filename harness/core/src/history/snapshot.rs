@@ -1,7 +1,7 @@
 //! The last second of a run's load, as the analysis has read it from the history.
 //!
-//! The analysis publishes a [`Snapshot`] twenty times a second. The progress display, the steady gate, settling, the health gates
-//! and the waits for recovery all read it.
+//! The analysis publishes a [`Snapshot`] twenty times a second. The progress display, the steady gate, settling, the health gates,
+//! the waits for recovery and the telemetry all read it.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -37,6 +37,9 @@ pub struct LoadSnapshot {
 pub struct ClassSnapshot {
     /// The number of operations with each outcome, since the start of the run.
     pub totals: BTreeMap<Outcome, u64>,
+    /// The deliveries to sessions that arrived after the load's timeout. They are not in `totals`, because the sessions have
+    /// already counted them as failures.
+    pub late: u64,
     /// When each recent operation ended, and its latency from the scheduled time if it succeeded.
     pub recent: Vec<(Nanos, Option<Duration>)>,
     /// The 99th percentile of the latencies in the steady phase so far, in milliseconds. `None` if nothing succeeded in it.

@@ -312,14 +312,15 @@ impl Run {
         #[cfg(feature = "otlp")]
         if !self.clock.is_virtual() {
             let progress = self.channels.progress.subscribe();
-            self.exporter = firedrill_telemetry::LiveExport::start(&self.recorder, move || {
-                let now = &progress.borrow().progress;
-                firedrill_telemetry::ClientState {
-                    backlog: now.pending,
-                    sessions_connected: now.sessions_connected,
-                    sessions_total: now.sessions_total,
-                }
-            });
+            self.exporter =
+                firedrill_telemetry::LiveExport::start(&self.recorder, self.analysis.snapshots(), move || {
+                    let now = &progress.borrow().progress;
+                    firedrill_telemetry::ClientState {
+                        backlog: now.pending,
+                        sessions_connected: now.sessions_connected,
+                        sessions_total: now.sessions_total,
+                    }
+                });
         }
         self.recorder.release_written();
         Ok(())

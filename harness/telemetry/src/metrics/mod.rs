@@ -1,4 +1,5 @@
-//! Computes the metrics of a run from its events and its analysis.
+//! Computes the metrics of a run. The counts of operations come from the analysis's snapshot, and the final values from its
+//! result. The histograms come from the events, because each observation can name a trace.
 
 mod definitions;
 mod series;
@@ -31,7 +32,7 @@ use firedrill_core::{
     base::{Exit, Nanos, expr},
     history::{
         Class, Event, FaultChange, FaultEvent, Header, MigrationChange, MigrationEnd, MigrationEvent, Operation,
-        Outcome, phase_name,
+        Outcome, Snapshot, phase_name,
     },
 };
 use firedrill_report::trace::run_attributes;
@@ -63,7 +64,8 @@ pub(crate) struct RunMetrics {
 
 #[derive(Debug)]
 struct ClassSeries {
-    outcomes: BTreeMap<Outcome, Arc<Series>>,
+    /// Each counter with its current value.
+    outcomes: BTreeMap<Outcome, (Arc<Series>, u64)>,
     duration: Option<Arc<Series>>,
     lag: Option<Arc<Series>>,
 }
@@ -123,10 +125,22 @@ impl RunMetrics {
         for operation in finished {
             let done = self.wall(operation.done);
             let series = self.class(system, operation.class);
-            series.outcomes.get(&operation.outcome).inspect(|it| it.add(1));
+
             if let Some(duration) = series.duration.as_ref().filter(|_| operation.outcome == Outcome::Ok) {
                 let seconds = operation.done.since(operation.intended).as_secs_f64();
                 duration.observe(seconds, operation.trace.map(|trace| (trace, done)));
+            }
+        }
+    }
+
+    /// Raises the counters of operations to the totals of `snapshot`.
+    pub(crate) fn on_snapshot(&mut self, snapshot: &Snapshot) {
+        for (system, load) in &snapshot.systems {
+            for (class, own) in &load.classes {
+                for (outcome, (counter, counted)) in &mut self.class(system, *class).outcomes {
+                    let total = own.totals.get(outcome).unwrap_or(&0) + own.late * u64::from(*outcome == Outcome::Ok);
+                    counter.add(total.saturating_sub(std::mem::replace(counted, total)));
+                }
             }
         }
     }
@@ -189,7 +203,7 @@ impl RunMetrics {
         self.origin + Duration::from_nanos(at.0)
     }
 
-    fn class(&mut self, system: &str, class: Class) -> &ClassSeries {
+    fn class(&mut self, system: &str, class: Class) -> &mut ClassSeries {
         if !self.classes.contains_key(system) {
             self.classes.insert(system.to_owned(), BTreeMap::new());
         }
@@ -201,7 +215,7 @@ impl RunMetrics {
                     .get(&OPERATIONS, &[system, class.name(), outcome.as_str()])?;
                 // A rate needs a sample from before the first failure.
                 series.add(0);
-                Some((outcome, series))
+                Some((outcome, (series, 0)))
             };
             ClassSeries {
                 outcomes: OUTCOMES.into_iter().filter_map(counter).collect(),

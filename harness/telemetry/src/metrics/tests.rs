@@ -1,4 +1,4 @@
-use firedrill_analysis::verdict::analyze_events;
+use firedrill_analysis::verdict::{Analyzer, analyze_events};
 use firedrill_core::history::{
     build,
     synthetic::{Effect, OutageSpec, Script},
@@ -25,7 +25,11 @@ fn scrape(script: &Script) -> (String, RunAnalysis) {
     let mut metrics = RunMetrics::new(&header, SystemTime::UNIX_EPOCH, None);
     let mut events = script.events();
     events.retain(|event| !matches!(event, Event::Fault(fault) if fault.at > script.load_end));
+    let mut analyzer = Analyzer::live(header.clone());
+    events.sort_by_key(Event::at);
     for event in &events {
+        analyzer.observe(event);
+        metrics.on_snapshot(&analyzer.snapshot(event.at()));
         let mut output = Output::default();
         traces.on_event(event, &mut output);
         metrics.on_event(event, &output.finished);
@@ -56,6 +60,7 @@ fn totals_and_recovery_time_equal_the_analysis() {
     let events = outage(6200).events();
     let delivered = events.iter().filter(|it| matches!(it, Event::Delivered(_)));
     assert_eq!(deliveries, Some(float(delivered.count() as u64)));
+    assert_eq!(sum(&text, "firedrill_operations_total", &["\"deliver\""]), deliveries);
     let row = analysis
         .rows()
         .find(|row| row.is_summary() && row.class.name() == "send")
