@@ -19,7 +19,7 @@ use super::{
     held_sessions::HeldSessions,
     outage::WINDOW,
     sample::{ALL_CLIENTS, StoredSample, load_window},
-    segment::{Findings, Segment, Surroundings, margin},
+    segment::{Findings, Segment, Surroundings, margin, may_end},
     thinning::Thinner,
 };
 use crate::window::{History, SystemView};
@@ -56,8 +56,10 @@ impl Collector {
 
     /// Closes the segment at its last calm time, if it has one.
     fn try_to_close(&mut self, run: Surroundings<'_>, group: &str) {
-        let segment = self.clone().into_segment(group);
-        if let Some(findings) = segment.close(run) {
+        let segment = may_end(run, self.closed.until, self.latest).then(|| self.clone().into_segment(group));
+        if let Some(segment) = segment
+            && let Some(findings) = segment.close(run)
+        {
             self.thinner
                 .drop_before(findings.until.minus(margin(run.history)), &segment.thinned);
             self.closed = findings;

@@ -19,6 +19,7 @@ use crate::metrics::recovery::{
     sample::{NEIGHBOURHOOD, Sample, count},
     thinning::{Totals, rank, rank_near},
 };
+use crate::window::Name;
 
 /// Minimum number of operations for evaluating a window.
 pub const OPERATIONS_MIN: usize = 10;
@@ -72,6 +73,8 @@ pub(crate) struct PrefixSums<'a> {
     extends: bool,
     /// The mean number of samples per operation. The deliveries of one message tend to share its fate.
     fan_out: usize,
+    /// For each shard, the first sample of each operation, and whether any of its samples succeeded. Empty without failures.
+    shards: BTreeMap<&'a Name, Vec<(&'a Sample<'a>, bool)>>,
 }
 
 impl<'a> PrefixSums<'a> {
@@ -94,6 +97,14 @@ impl<'a> PrefixSums<'a> {
             bad.push(is_bad);
             service_bad.push(is_bad && !baseline.is_harness_lag(sample));
         }
+        let mut shards = BTreeMap::<_, Vec<(&Sample<'_>, bool)>>::new();
+        for sample in samples.iter().take_while(|_| failed > 0) {
+            let operations = shards.entry(sample.shard).or_default();
+            match operations.last_mut() {
+                Some((first, is_ok)) if first.intended == sample.intended => *is_ok |= sample.ok,
+                _ => operations.push((sample, sample.ok)),
+            }
+        }
         let distinct = || samples.chunk_by(|a, b| a.intended == b.intended).count();
         let operations = totals.operations.unwrap_or_else(distinct).max(1);
         Self {
@@ -107,6 +118,7 @@ impl<'a> PrefixSums<'a> {
             stable_for,
             load_end,
             extends: false,
+            shards,
             fan_out: ((rank(samples, samples.len()) + operations / 2) / operations).max(1),
         }
     }
@@ -497,16 +509,8 @@ fn merge(mut outages: Vec<Outage>, others: &[Outage], pick: fn(u64, u64) -> u64)
 /// Returns the runs of failures on one shard that random errors do not explain, or that begin with a fault after a
 /// steady phase without failures. A window may tolerate them.
 fn failure_runs(sums: &PrefixSums<'_>, success_min: f64, fault_starts: &[Nanos]) -> Vec<Outage> {
-    let mut shards: BTreeMap<&str, Vec<&Sample<'_>>> = BTreeMap::new();
-    if sums.failed_before.last() > Some(&0) {
-        for sample in sums.samples {
-            shards.entry(sample.shard).or_default().push(sample);
-        }
-    }
     let mut found = Vec::new();
-    for (shard, samples) in &shards {
-        let operations = samples.chunk_by(|a, b| a.intended == b.intended);
-        let operations: Vec<_> = operations.map(|same| (same[0], same.iter().any(|s| s.ok))).collect();
+    for (shard, operations) in &sums.shards {
         let total = sums.totals.shard(shard).map_or(operations.len(), |it| it.operations);
         // Random errors follow a success as often as they occur. Counted this way, other bursts excuse little.
         let error_rate = |near: &[(&Sample<'_>, bool)]| {

@@ -246,19 +246,42 @@ fn silences(segment: &RowBuilder<'_>, period: Range<Nanos>) -> Vec<(String, Rang
     longest.collect()
 }
 
+/// Returns the times at which a phase began or a fault changed, and the periods in which a fault was active.
+fn faults_and_phases(history: &History, system: &SystemView) -> Vec<Range<Nanos>> {
+    let faults = history
+        .faults_affecting(system)
+        .filter(|it| it.effective.is_some())
+        .map(|it| {
+            let is_over = it.healed.is_some() || it.effects.needs_no_heal;
+            start(it)..it.ended().filter(|_| is_over).unwrap_or(END)
+        });
+    history.changes.iter().map(|at| *at..*at).chain(faults).collect()
+}
+
+/// Returns the last time that is at least `margin` before `now`, and at least `margin` away from each of the `busy` periods.
+fn last_time_clear_of(mut busy: Vec<Range<Nanos>>, margin: Duration, now: Nanos) -> Nanos {
+    busy.sort_unstable_by_key(|it| Reverse(it.end));
+    let mut latest = now.minus(margin);
+    for period in busy {
+        if period.start.minus(margin) < latest && latest < period.end.plus(margin) {
+            latest = period.start.minus(margin);
+        }
+    }
+    latest
+}
+
+/// Returns whether the faults leave any time at which a segment from `from` until `now` could end. That is much cheaper to find
+/// out than whether the samples do.
+pub(super) fn may_end(run: Surroundings<'_>, from: Nanos, now: Nanos) -> bool {
+    let margin = margin(run.history);
+    let latest = last_time_clear_of(faults_and_phases(run.history, run.system), margin, now);
+    latest > from.plus(margin) && run.history.phases.start(Phase::Disturb).is_some_and(|at| at < latest)
+}
+
 /// Returns the last time at which the segment that starts at `from` can end. It is the scheduled time of a sample.
 fn last_calm_time(segment: &RowBuilder<'_>, whole_outages: &[(Outage, Option<Nanos>)], from: Nanos) -> Option<Nanos> {
     let (history, samples, margin) = (segment.history, segment.samples, margin(segment.history));
-    let mut busy = Vec::from_iter(history.changes.iter().map(|at| *at..*at));
-    busy.extend(
-        history
-            .faults_affecting(segment.system)
-            .filter(|it| it.effective.is_some())
-            .map(|it| {
-                let is_over = it.healed.is_some() || it.effects.needs_no_heal;
-                start(it)..it.ended().filter(|_| is_over).unwrap_or(END)
-            }),
-    );
+    let mut busy = faults_and_phases(history, segment.system);
     let by_threshold = segment.outages_by_threshold.iter().flat_map(|(.., outages)| outages);
     busy.extend(
         whole_outages
@@ -279,14 +302,7 @@ fn last_calm_time(segment: &RowBuilder<'_>, whole_outages: &[(Outage, Option<Nan
             .filter(|it| it.ok && it.latency() > margin)
             .map(|it| it.intended..it.done),
     );
-    busy.sort_unstable_by_key(|it| Reverse(it.end));
-
-    let mut latest = samples.last()?.intended.minus(margin);
-    for interval in busy {
-        if interval.start.minus(margin) < latest && latest < interval.end.plus(margin) {
-            latest = interval.start.minus(margin);
-        }
-    }
+    let latest = last_time_clear_of(busy, margin, samples.last()?.intended);
     let end = samples[..segment.index.count_before(latest)].last()?.intended;
     // Sparse traffic shows nothing, and a gap that is still open may last for the rest of the run.
     let stable_for = history.stable_for();

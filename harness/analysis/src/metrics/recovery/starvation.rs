@@ -96,7 +96,7 @@ impl Flags {
     fn new(
         samples: &[Sample<'_>],
         (series, count_of_series): (&[[u32; KINDS]], usize),
-        shards: &Shards<'_>,
+        shards: &Shards,
         is_flagged: impl Fn(&Sample<'_>) -> bool,
     ) -> Self {
         let of: Vec<bool> = samples.iter().map(is_flagged).collect();
@@ -104,7 +104,13 @@ impl Flags {
         // For each series whose latest operation was flagged: that operation's incident and time.
         let mut flagged: Vec<Option<(usize, Nanos)>> = vec![None; count_of_series];
         for shard in shards.values() {
-            let share = |near: &[usize]| count(near.iter().filter(|it| of[**it]).count()) / count(near.len().max(1));
+            let mut flagged_before = vec![0];
+            shard
+                .iter()
+                .for_each(|it| flagged_before.push(flagged_before[flagged_before.len() - 1] + usize::from(of[*it])));
+            let share = |near: Range<usize>| {
+                count(flagged_before[near.end] - flagged_before[near.start]) / count(near.len().max(1))
+            };
             let (mut latest, mut evidence) = (None, [0.0; KINDS]);
             for (position, &index) in shard.iter().enumerate() {
                 let sample = &samples[index];
@@ -116,11 +122,8 @@ impl Flags {
                     is_persistent.push([false; KINDS]);
                 }
                 let log_ratio = LazyCell::new(|| {
-                    let (earlier, later) = (
-                        &shard[position.saturating_sub(NEIGHBOURS)..position],
-                        &shard[position + 1..],
-                    );
-                    let chance = share(earlier).max(share(&later[..later.len().min(NEIGHBOURS)]));
+                    let earlier = position.saturating_sub(NEIGHBOURS)..position;
+                    let chance = share(earlier).max(share(position + 1..shard.len().min(position + 1 + NEIGHBOURS)));
                     let chance = chance.clamp(0.5 / count(NEIGHBOURS), PERSISTENCE);
                     f64::ln(match of[index] {
                         true => PERSISTENCE / chance,
@@ -151,8 +154,8 @@ impl Flags {
     }
 }
 
-/// The indexes of each shard's samples.
-type Shards<'a> = BTreeMap<&'a str, Vec<usize>>;
+/// The indexes of each shard's samples, by the number of the shard's series.
+type Shards = BTreeMap<u32, Vec<usize>>;
 
 /// An interval in which the operations of one series waited or failed, and none succeeded.
 #[derive(Clone, Copy, Debug)]
@@ -222,8 +225,8 @@ impl<'a> Series<'a> {
             }
         }
         let mut shards = Shards::new();
-        for (index, (sample, numbers)) in samples.iter().zip(&series).enumerate() {
-            shards.entry(sample.shard).or_default().push(index);
+        for (index, numbers) in series.iter().enumerate() {
+            shards.entry(numbers[SHARD_KIND]).or_default().push(index);
             for place in numbers.iter().filter_map(|number| *places.get(*number as usize)?) {
                 affected[place].1.push(index);
             }
@@ -304,7 +307,7 @@ impl<'a> Series<'a> {
 
 struct OneSeries<'a, 'b> {
     samples: &'a [Sample<'a>],
-    shards: &'b Shards<'a>,
+    shards: &'b Shards,
     /// The series of each sample, and the number of this one.
     series: &'b [[u32; KINDS]],
     number: u32,
@@ -397,20 +400,20 @@ impl<'a> OneSeries<'a, '_> {
 
     /// Estimates the probability that an operation of another series was flagged at the time of sample `index`.
     fn flagged_share_around(&self, index: usize, flags: &[bool], with_probes: bool) -> f64 {
-        let shard = &self.shards[self.samples[index].shard.as_str()];
+        let shard = &self.shards[&self.series[index][SHARD_KIND]];
         let (earlier, later) = shard.split_at(shard.partition_point(|it| *it < index));
-        let sides = |most| {
-            [
-                self.tally(earlier.iter().rev(), flags, with_probes, most),
-                self.tally(later.iter(), flags, with_probes, most),
-            ]
-        };
+        let before = |most| self.tally(earlier.iter().rev(), flags, with_probes, most);
+        let after = |most| self.tally(later.iter(), flags, with_probes, most);
+        let share = |(flagged, all): (f64, f64)| flagged / all.max(1.0);
         // The worse side counts, so that the edge of a general outage does not look specific.
-        let nearest = sides(NEIGHBOURS).map(|(flagged, all): (f64, f64)| flagged / all.max(1.0));
-        if nearest != [0.0; 2] {
-            return nearest[0].max(nearest[1]);
+        let nearest = match share(before(NEIGHBOURS)) {
+            earlier if earlier < 1.0 => earlier.max(share(after(NEIGHBOURS))),
+            all => all,
+        };
+        if nearest > 0.0 {
+            return nearest;
         }
-        let [a, b] = sides(NEIGHBOURHOOD);
+        let (a, b) = (before(NEIGHBOURHOOD), after(NEIGHBOURHOOD));
         (a.0 + b.0 + 0.5) / (a.1 + b.1 + 0.5)
     }
 
@@ -691,7 +694,7 @@ mod tests {
         let samples = traffic(100, |_, sample| {
             sample.ok = !rng.borrow_mut().next_u32().is_multiple_of(12)
         });
-        let shards = Shards::from([("", (0..samples.len()).collect())]);
+        let shards = Shards::from([(0, (0..samples.len()).collect())]);
         let (all, series) = number_series(&samples);
         let flags = Flags::new(&samples, (&series, all.len()), &shards, |s| !s.ok);
         assert!(!flags.is_persistent.as_flattened().contains(&true));
