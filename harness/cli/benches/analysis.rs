@@ -1,6 +1,8 @@
 //! Measures how the cost of `firedrill report` grows with the events and faults of a synthetic history. The
 //! command reads the history, runs all checks and metrics, and writes the reports. `FIREDRILL_PROGRAM` selects another
 //! build. `FIREDRILL_CGROUP` names the directory of a control group to run it in, such as one with a memory limit.
+//!
+//! It also times the query that a run makes while it waits for recovery. That query always uses this build.
 
 #[expect(dead_code, reason = "this benchmark needs only part of it")]
 mod common;
@@ -13,10 +15,11 @@ use std::{
 };
 
 use common::{About, Bench, Result, Table};
+use firedrill_analysis::verdict::Analyzer;
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class,
+        Class, Reader, read_each,
         synthetic::{Effect, OutageSpec, Script},
     },
 };
@@ -40,6 +43,8 @@ const ROWS: &[(Class, u32, u64)] = &[
 ];
 /// The rate of `request` and `put` loads. It is the same in each row, so more events make a longer run.
 const PER_SECOND: u32 = 25_000;
+/// The time between two queries, in the history's own time. It is no multiple of a segment's length.
+const QUERY_INTERVAL: Duration = Duration::from_secs(47);
 
 fn main() -> ExitCode {
     common::main(&ABOUT, measure)
@@ -74,7 +79,14 @@ fn write(path: &Path, class: Class, millions: u32, faults: u64) -> std::io::Resu
 
 async fn measure(bench: &Bench) -> Result<()> {
     let program = std::env::var("FIREDRILL_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_firedrill").to_owned());
-    let head = ["History", "Seconds", "µs per event", "Peak MiB", "report.html, MB"];
+    let head = [
+        "History",
+        "Seconds",
+        "µs per event",
+        "Peak MiB",
+        "report.html, MB",
+        "Slowest query, ms",
+    ];
     let mut table = Table::new("firedrill report", &head);
     for &(class, millions, faults) in &ROWS[..if bench.args.quick { 1 } else { ROWS.len() }] {
         let name = format!("{}, {millions} M events, faults: {faults}", class.name());
@@ -111,11 +123,32 @@ async fn measure(bench: &Bench) -> Result<()> {
             format!("{:.1}", seconds * 1e6 / events as f64),
             (peak_kib / 1024).to_string(),
             format!("{:.1}", report as f64 / 1e6),
+            slowest_query(bench, &dir.path().join(firedrill_core::history::FILE_NAME))?
+                .as_millis()
+                .to_string(),
         ];
         table.row(name, cells);
     }
     bench.print(&table);
     Ok(())
+}
+
+/// Analyzes a history, and returns the longest time that a query for the recovery metrics took along the way.
+fn slowest_query(bench: &Bench, path: &Path) -> Result<Duration> {
+    let mut analyzer = Analyzer::new(Reader::open(path)?.header().clone());
+    let (mut next, mut slowest) = (Nanos(0), Duration::ZERO);
+    read_each(path, &mut |event| {
+        analyzer.observe(event);
+        if event.at() >= next {
+            let began = bench.clock.now();
+            analyzer.recovery_so_far(None);
+            (next, slowest) = (
+                event.at().plus(QUERY_INTERVAL),
+                slowest.max(bench.clock.now().since(began)),
+            );
+        }
+    })?;
+    Ok(slowest)
 }
 
 fn peak_kib_of(pid: u32) -> Option<u64> {

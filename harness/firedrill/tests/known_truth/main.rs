@@ -2,6 +2,7 @@
 //! behaviour is scripted. Each result is compared with the truth that follows from the script.
 //!
 //! `FIREDRILL_SEEDS=FROM..TO` replaces the first 40 seeds. The rare seeds always run. A failure prints its seed, script and scenario.
+//! `FIREDRILL_KEEP_RUNS=DIR` keeps the run directories in `DIR`, for example to check them with another build.
 
 mod closing;
 mod election;
@@ -73,7 +74,13 @@ struct Run {
 impl Run {
     async fn of(script: Script) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
-        let (number, dir) = (NEXT.fetch_add(1, Ordering::Relaxed), tempfile::tempdir().unwrap());
+        let keep_in = std::env::var_os("FIREDRILL_KEEP_RUNS");
+        let mut dir = keep_in
+            .as_ref()
+            .map_or_else(tempfile::tempdir, tempfile::tempdir_in)
+            .unwrap();
+        dir.disable_cleanup(keep_in.is_some());
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
         lock(&TARGETS).insert(number, Arc::new(Target::new(&script)));
         let controller = Controller::new();
         let started = controller.start(StartRequest {
