@@ -46,7 +46,7 @@ pub const ALL: &[Output] = &[
     },
     Output {
         file_name: "latency.hlog",
-        description: "latency per second and class, as an HdrHistogram interval log",
+        description: "latency per interval and class, as an HdrHistogram interval log",
         render: |analysis| Ok(analysis.latency_log.to_bytes()?),
     },
     #[cfg(feature = "otlp")]

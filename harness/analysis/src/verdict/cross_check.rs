@@ -1,10 +1,16 @@
 //! Compares what faults did with what clients saw. If the two contradict each other, the fault missed its target.
 
-use std::{collections::BTreeMap, ops::Range, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
 
 use firedrill_core::{
     base::Nanos,
-    history::{DiskPowerLoss, DiskRecovery, NodeUnreachable, Outcome, Phase, PodRestart, ProcessChange, Unreachable},
+    history::{
+        DiskPowerLoss, DiskRecovery, LateAck, NodeUnreachable, Outcome, Phase, PodRestart, ProcessChange, Unreachable,
+    },
 };
 
 use crate::{
@@ -16,7 +22,7 @@ use crate::{
 const NOTICE_DELAY: Duration = Duration::from_millis(500);
 /// A fault must be confirmed for this long to show whether it stopped the answers.
 const CONFIRMED_MIN: Duration = Duration::from_millis(250);
-/// A kill is late if the exit is confirmed this long after its request. The signal is assumed to arrive in half that time.
+/// A kill is late if the exit is confirmed this long after its request.
 const KILL_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Fewer acknowledged writes than this do not show that a disk is unused.
 const WRITES_MIN: usize = 5;
@@ -45,6 +51,12 @@ impl Silences {
             by_node: silences(history, system),
             driver_nodes: driver_nodes(system),
         }
+    }
+
+    /// Returns the start of each silence whose fault was confirmed late.
+    fn late_starts(&self) -> impl Iterator<Item = Nanos> {
+        let late = self.by_node.values().flatten().filter(|it| it.is_confirmed_late);
+        late.map(|it| it.during.start)
     }
 
     /// Returns the node that cannot have given `answer`, and why.
@@ -76,7 +88,7 @@ struct Answer {
 }
 
 /// The answers that are compared with the faults: the acknowledged writes, and the answers that seemed impossible when they
-/// were passed on. Later events can only shorten a silence, and so excuse such an answer.
+/// were passed on. Later events may excuse such an answer.
 #[derive(Default)]
 pub(super) struct Answers(BTreeMap<String, SystemAnswers>);
 
@@ -86,6 +98,8 @@ struct SystemAnswers {
     /// The [`History::revision`] that `silences` are from.
     revision: u64,
     suspects: Vec<Answer>,
+    /// The latest end of an operation that has been passed on.
+    last_done: Nanos,
     /// The writes so far, and those before each power loss of a disk, in time order.
     writes: AcknowledgedWrites,
     writes_before_power_loss: Vec<(Nanos, AcknowledgedWrites)>,
@@ -140,7 +154,15 @@ impl Answers {
     pub(super) fn add(&mut self, history: &History, system: &SystemView, operations: &[LogicalOp<'_>]) {
         let own = self.0.entry(system.name.clone()).or_default();
         if std::mem::replace(&mut own.revision, history.revision) != history.revision {
-            own.silences = Silences::of(history, system);
+            let known = std::mem::replace(&mut own.silences, Silences::of(history, system));
+            // Only the heal shows that a fault was confirmed late. Some of the answers in its second half may be gone by then.
+            if own
+                .silences
+                .late_starts()
+                .any(|at| at < own.last_done && !known.late_starts().any(|it| it == at))
+            {
+                system.miss_forgotten_events();
+            }
             // Every operation that has been passed on had ended before a power loss that is new.
             for loss in system.events::<DiskPowerLoss>() {
                 if let Err(place) = own
@@ -152,6 +174,7 @@ impl Answers {
                 }
             }
         }
+        own.last_done = operations.iter().map(|it| it.done).fold(own.last_done, Nanos::max);
         own.add_writes(history, system, operations);
         if own.silences.by_node.is_empty() {
             return;
@@ -257,7 +280,16 @@ fn silences(history: &History, system: &SystemView) -> BTreeMap<String, Vec<Sile
         let kills = faults
             .filter(|it| it.effects.ends_nodes_at_once)
             .filter_map(|it| it.requested.zip(it.heal_requested));
+        // A crash loop ends its node many times, and only the first exit confirms that fault.
+        let is_first_exit = |requested: Nanos| {
+            let mut between = system
+                .processes
+                .iter()
+                .filter(|it| it.node == exit.node && (requested..exit.at).contains(&it.at));
+            !between.any(|it| it.change == ProcessChange::Started)
+        };
         let middle = kills
+            .filter(|(requested, _)| is_first_exit(*requested))
             .filter(|(requested, heal)| {
                 exit.at.since(*requested) > KILL_DELAY_MAX && heal.since(exit.at) < CONFIRMED_MIN
             })
@@ -303,7 +335,19 @@ pub(super) fn missed_power_losses(history: &History, system: &SystemView, answer
     let mut problems = Vec::new();
     for (fault, disks) in by_fault {
         let before = steady..disks[0].at;
-        let AcknowledgedWrites { by_node, last_sent } = answers.writes_before(before.end);
+        let mut all = answers.writes_before(before.end).clone();
+        // A write can be acknowledged after its operation has timed out.
+        let late = BTreeSet::from_iter(system.events::<LateAck>().map(|it| it.item));
+        for item in late
+            .into_iter()
+            .filter_map(|id| system.item(id))
+            .filter(|it| it.outcome != Outcome::Ok)
+        {
+            if item.acked.is_some_and(|at| before.contains(&at)) {
+                all.add(item.sent, None, steady);
+            }
+        }
+        let AcknowledgedWrites { by_node, last_sent } = all;
         let writes: u64 = by_node.values().sum();
         let acknowledged = |disk: &DiskPowerLoss| {
             let own = by_node.iter().find(|(node, _)| node.as_deref() == Some(&disk.node));

@@ -1,5 +1,5 @@
-//! The one pass over all writes at the end of a run. It counts them, and notes where the exceptions are, so that no
-//! checker needs a pass of its own.
+//! The one pass over all writes at the end of a run. It counts them, and notes where the exceptions are, so that most
+//! checkers need no [review](crate::checks::Review).
 
 use std::{ops::Range, time::Duration};
 

@@ -117,20 +117,17 @@ impl Run {
         loop {
             self.tick().await?;
             let now = self.clock.now();
-            let mut unmet = steady::unmet(&self.progress_by_system(), &steady.require);
+            let baseline = self.progress_by_system();
+            let mut unmet = steady::unmet(&baseline, &steady.require);
             let not_ready = self
                 .deployments
                 .iter()
                 .filter(|it| since.is_none() && !it.is_ready_for_fault());
             unmet.extend(not_ready.map(|it| format!("{} has no leader, or a replica that is not in sync", it.name)));
             // An analysis that has fallen behind says nothing about the last second.
-            let is_current = self
-                .progress_by_system()
-                .iter()
-                .all(|(_, it)| it.age <= firedrill_core::history::RECENT);
+            let is_current = baseline.iter().all(|(_, it)| it.age <= firedrill_core::history::RECENT);
             match (unmet.is_empty(), since) {
                 (true, Some(began)) if now.since(began) >= steady.lasts.get() && is_current => {
-                    let baseline = self.progress_by_system();
                     for (deployment, (_, progress)) in self.deployments.iter().zip(&baseline) {
                         deployment.workload.stats().end_baseline(progress, &steady.require);
                     }

@@ -1,7 +1,7 @@
 //! Tests of runs whose clients contradict the evidence of a fault.
 
 use firedrill_analysis::window::History;
-use firedrill_core::history::{DiskPowerLoss, DiskRecovery, NodeUnreachable, Unreachable};
+use firedrill_core::history::{DiskPowerLoss, DiskRecovery, LateAck, NodeUnreachable, Unreachable};
 
 use super::*;
 
@@ -78,25 +78,46 @@ fn answer_during_a_fault_that_was_confirmed_only_at_its_heal_is_inconclusive() {
 
 #[test]
 fn answer_during_a_kill_that_was_confirmed_only_at_its_heal_is_inconclusive() {
-    let analyse = |answered_by: &str, ends_nodes_at_once| {
+    let analyse = |answered_by: &str, ends_nodes_at_once, earlier: &[Event]| {
         edited(&harmless(), |events| {
             each(events, op_mut).for_each(|op| op.answered_by = Some(answered_by.to_owned()));
             for fault in each(events, fault_mut) {
                 (fault.targets, fault.effects.ends_nodes_at_once) = (vec!["n1".to_owned()], ends_nodes_at_once);
             }
+            events.extend_from_slice(earlier);
             events.push(killed(7999));
         })
     };
-    assert_eq!(analyse("n1", true).exits(), [Exit::Inconclusive]);
+    assert_eq!(analyse("n1", true, &[]).exits(), [Exit::Inconclusive]);
     assert_reason(
-        &analyse("n1", true),
+        &analyse("n1", true, &[]),
         "late in a fault that was confirmed only just before its heal",
     );
-    assert_eq!(analyse("n2", true).reason_texts(), [""; 0]);
+    assert_eq!(analyse("n2", true, &[]).reason_texts(), [""; 0]);
     assert_eq!(
-        analyse("n1", false).reason_texts(),
+        analyse("n1", false, &[]).reason_texts(),
         [""; 0],
         "a graceful stop lets the node answer"
+    );
+    let crash_loop = [killed(5010), build::process(5400, "n1", 8, ProcessChange::Started)];
+    assert_eq!(analyse("n1", true, &crash_loop).reason_texts(), [""; 0]);
+}
+
+#[test]
+fn late_confirmation_reaches_back_behind_the_watermark() {
+    let script = Script {
+        outages: vec![OutageSpec::ms(5000, 35_000, Effect::Slow(1.0))],
+        load_end: Nanos::from_millis(45_000),
+        ..script()
+    };
+    let analysis = edited(&script, |events| {
+        let early = each(events, op_mut).filter(|it| it.done < Nanos::from_millis(22_000));
+        early.for_each(|op| op.answered_by = Some("n1".to_owned()));
+        events.push(unreachable(Unreachable::CutOff, 34_999));
+    });
+    assert_reason(
+        &analysis,
+        "late in a fault that was confirmed only just before its heal",
     );
 }
 
@@ -188,6 +209,25 @@ fn power_loss_must_meet_the_data() {
             .find_map(|it| it.strip_prefix("fault 1-power_loss missed the data of "));
         assert_eq!(found.and_then(|it| it.split(':').next()), missed, "{events:?}");
     }
+}
+
+#[test]
+fn writes_that_were_acknowledged_late_must_reach_the_disk_too() {
+    let analysis = edited(&harmless(), |events| {
+        let mut late = Vec::new();
+        for op in each(events, op_mut).filter(|it| it.done < Nanos::from_millis(5000)) {
+            if let firedrill_core::history::Subject::Item { item, .. } = op.subject {
+                op.outcome = firedrill_core::history::Outcome::Unknown;
+                late.push(Event::custom(LateAck {
+                    system: op.system.clone(),
+                    item,
+                    at: op.done,
+                }));
+            }
+        }
+        events.extend(late.into_iter().chain([power_loss("n1", None, 0)]));
+    });
+    assert_reason(&analysis, "missed the data of n1");
 }
 
 #[test]

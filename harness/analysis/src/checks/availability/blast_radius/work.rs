@@ -258,7 +258,7 @@ impl WorkLog {
     }
 }
 
-/// What the check judges: one system of a finished history, and the operations of its users.
+/// What the check judges: one system of a finished history, and the work of its users.
 #[derive(Clone, Copy)]
 pub(super) struct Run<'a> {
     pub(super) history: &'a History,
