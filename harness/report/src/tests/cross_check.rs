@@ -111,8 +111,14 @@ fn late_confirmation_reaches_back_behind_the_watermark() {
         ..script()
     };
     let analysis = edited(&script, |events| {
-        let early = each(events, op_mut).filter(|it| it.done < Nanos::from_millis(22_000));
-        early.for_each(|op| op.answered_by = Some("n1".to_owned()));
+        for op in each(events, op_mut) {
+            let node = if op.done < Nanos::from_millis(22_000) {
+                "n1"
+            } else {
+                "n2"
+            };
+            op.answered_by = Some(node.to_owned());
+        }
         events.push(unreachable(Unreachable::CutOff, 34_999));
     });
     assert_reason(
