@@ -14,7 +14,8 @@ pub(super) fn take_down(
 ) -> Result<ResolvedFault, SpecError> {
     let mut footprint = context.on_running(target)?;
     footprint.restarts_nodes = true;
-    footprint.ends_nodes_at_once = signal != NodeSignal::Term;
+    // A power loss can take seconds to prepare, and the node answers during that time.
+    footprint.ends_nodes_at_once = signal == NodeSignal::Kill;
     Ok(ResolvedFault::new(injector, footprint))
 }
 
