@@ -155,8 +155,8 @@ impl Problems {
 }
 
 impl LiveExport {
-    /// Starts to follow `recorder` and the `snapshots` of its analysis. Returns `None` if the recorder has no header yet, or there is neither a collector nor a
-    /// [`MetricsEndpoint`](crate::MetricsEndpoint). Errors are returned by [`LiveExport::finish`].
+    /// Starts to follow `recorder` and the `snapshots` of its analysis. Returns `None` if the recorder has no header yet, or
+    /// there is neither a collector nor a [`MetricsEndpoint`](crate::MetricsEndpoint). Errors are returned by [`LiveExport::finish`].
     pub fn start(
         recorder: &Recorder,
         snapshots: Snapshots,

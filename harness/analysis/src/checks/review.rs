@@ -37,8 +37,8 @@ fn fold<'a, S: 'a, T>(
 impl<'a> Review<'a> {
     /// Creates a review that passes each operation to `add`, in the order of the scheduled times, and then calls `finish`.
     ///
-    /// Operations without a subject, such as HTTP requests, are certain to be included only if the system has sessions, a
-    /// placement map or an admin operation. Use a [`Monitor`](super::Monitor) for those operations.
+    /// Operations without a subject, such as HTTP requests, may be missing unless the system has sessions, a placement map or
+    /// an admin operation. Use a [`Monitor`](super::Monitor) to see all of them.
     pub fn of_operations<S: 'a>(
         state: S,
         add: impl FnMut(&mut S, &Finished<'a>, &mut CheckAccumulator) + 'a,

@@ -31,7 +31,7 @@ pub struct NodeHealth {
 }
 
 impl NodeHealth {
-    /// Returns whether the node failed its last three checks, and all three were sent from `from` on.
+    /// Returns whether the node failed its last three checks, and none of the three was sent before the time `from`.
     pub(super) fn keeps_failing(&self, from: Nanos) -> bool {
         self.last_failures[0] >= Some(from) && self.last_failures[0] > self.last_success
     }

@@ -25,7 +25,7 @@ pub(super) fn requested_at(fault: &FaultWindow) -> Nanos {
 /// A [`PackedList`] packs this many rows at a time.
 const BLOCK_ROWS: usize = 256;
 
-/// A list of rows that is sorted by their first column, the scheduled time. All but the latest rows are packed.
+/// A list of rows, sorted by the scheduled time in their first column. All but the latest rows are packed.
 #[derive(Default)]
 struct PackedList<const N: usize> {
     blocks: Vec<Packed<N>>,
