@@ -23,6 +23,7 @@ impl Rate {
     pub const fn new(per_s: f64) -> Self {
         Self(per_s)
     }
+
     /// Returns the number of events per second.
     #[must_use]
     pub const fn per_s(self) -> f64 {
