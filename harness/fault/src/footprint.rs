@@ -25,7 +25,7 @@ pub struct Footprint {
     pub unreachable: Vec<(NodeName, Unreachable)>,
     /// Whether exiting is a correct response of a target node.
     pub may_exit: bool,
-    /// Whether the fault kills its target nodes as soon as it is requested.
+    /// Whether the target nodes die when the fault takes effect. After a graceful stop, they may answer until they exit.
     pub ends_nodes_at_once: bool,
     /// Whether the heal starts the affected nodes. The heal of another fault then leaves them down.
     pub restarts_nodes: bool,

@@ -66,6 +66,13 @@ pub trait Injector: Send + Sync + 'static {
 pub enum Injected {
     /// The fault is in effect until it is healed.
     Active(Evidence),
+    /// Like `Active`, for a fault that the targets switch on themselves, at some time before they acknowledge it.
+    Acknowledged {
+        /// The evidence, dated at the request.
+        requested: Evidence,
+        /// When the last target acknowledged it.
+        at: Nanos,
+    },
     /// The fault took effect and has already ended, such as a restart or a leader transfer.
     Finished {
         /// Its start.

@@ -51,9 +51,11 @@ impl<T: Toggle> Injector for T {
                 fault.state.event.kind
             )));
         }
-        let began = switch(self, fault, true).await?;
+        let requested_at = fault.clock().now();
+        let Evidence { at, text } = switch(self, fault, true).await?;
+        let began = Evidence { at: requested_at, text };
         if fault.state.lasts {
-            return Ok(Injected::Active(began));
+            return Ok(Injected::Acknowledged { requested: began, at });
         }
         let ended = Evidence::nothing_to_undo(fault.clock().now());
         Ok(Injected::Finished { began, ended })
@@ -75,12 +77,11 @@ fn overlaps(fault: &ActiveFault, other: &ActiveFault) -> bool {
         && its.targets.iter().any(|it| own.targets.contains(it))
 }
 
-/// Turns the fault on or off and verifies it. The start is dated at the request, the end at the acknowledgement.
+/// Turns the fault on or off and verifies it. The evidence is dated at the acknowledgement.
 async fn switch(toggle: &impl Toggle, fault: &FaultContext, active: bool) -> Result<Evidence, BoxError> {
     let set_and_verify = async {
-        let requested = fault.clock().now();
         let acknowledgement = toggle.set(fault, active).await?;
-        let at = if active { requested } else { fault.clock().now() };
+        let at = fault.clock().now();
         let text = format!("{acknowledgement}; {}", toggle.verify(fault, active).await?);
         Ok::<_, BoxError>(Evidence { at, text })
     };

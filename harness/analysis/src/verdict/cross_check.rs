@@ -9,7 +9,8 @@ use std::{
 use firedrill_core::{
     base::Nanos,
     history::{
-        DiskPowerLoss, DiskRecovery, LateAck, NodeUnreachable, Outcome, Phase, PodRestart, ProcessChange, Unreachable,
+        DiskPowerLoss, DiskRecovery, FaultWindow, LateAck, NodeUnreachable, Outcome, Phase, PodRestart, ProcessChange,
+        ProcessEvent, Unreachable,
     },
 };
 
@@ -22,7 +23,7 @@ use crate::{
 const NOTICE_DELAY: Duration = Duration::from_millis(500);
 /// A fault must be confirmed for this long to show whether it stopped the answers.
 const CONFIRMED_MIN: Duration = Duration::from_millis(250);
-/// A kill is late if the exit is confirmed this long after its request.
+/// A kill is late if the exit is confirmed this long after the signal.
 const KILL_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Fewer acknowledged writes than this do not show that a disk is unused.
 const WRITES_MIN: usize = 5;
@@ -248,74 +249,85 @@ fn driver_nodes(system: &SystemView) -> Vec<String> {
 
 /// Returns the times in which each node cannot have answered.
 fn silences(history: &History, system: &SystemView) -> BTreeMap<String, Vec<Silence>> {
-    let next_run = |node: &str, after: Nanos| {
-        let mut later = system.processes.iter().filter(|it| it.node == node && it.at >= after);
-        let next = later.find(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Continued));
-        next.map(|it| it.at.minus(NOTICE_DELAY))
-    };
     let mut all: BTreeMap<String, Vec<Silence>> = BTreeMap::new();
-    let mut add = |node: &str, why, (from, is_confirmed_late): (Nanos, bool), ends: &mut dyn Iterator<Item = Nanos>| {
-        let during = from..ends.fold(history.tear_down(), Nanos::min);
-        all.entry(node.to_owned()).or_default().push(Silence {
-            why,
-            during,
-            is_confirmed_late,
-        });
-    };
+    let pod_restarts = Vec::from_iter(system.events::<PodRestart>());
     // A supervisor may replace a node that exits by itself long before the harness notices.
-    let (exits, pod_restarts) = (system.processes.iter(), Vec::from_iter(system.events::<PodRestart>()));
-    for exit in exits.filter(|it| matches!(it.change, ProcessChange::Ended { asked_for: true, .. })) {
-        // A flap's own heal moves with each burst, which would lengthen a silence that has been judged.
-        let faults = history.faults_of(&system.name).filter(|it| it.bursts == 0);
-        let faults = faults.filter(|it| it.targets.contains(&exit.node) && it.healed.is_none_or(|at| at >= exit.at));
-        let pods = pod_restarts
-            .iter()
-            .filter(|it| it.node == exit.node && it.at >= exit.at);
-        let ends = faults
-            .clone()
-            .filter_map(|it| it.heal_requested)
-            .chain(pods.map(|it| it.released));
-        let mut ends = ends.chain(next_run(&exit.node, exit.at));
-        // On a busy host, a kill may be confirmed only just before its heal. A node that is stopped gracefully may answer until it exits.
-        let kills = faults
-            .filter(|it| it.effects.ends_nodes_at_once)
-            .filter_map(|it| it.requested.zip(it.heal_requested));
-        // A crash loop ends its node many times, and only the first exit confirms that fault.
-        let is_first_exit = |requested: Nanos| {
-            let mut between = system
-                .processes
-                .iter()
-                .filter(|it| it.node == exit.node && (requested..exit.at).contains(&it.at));
-            !between.any(|it| it.change == ProcessChange::Started)
-        };
-        let middle = kills
-            .filter(|(requested, _)| is_first_exit(*requested))
-            .filter(|(requested, heal)| {
-                exit.at.since(*requested) > KILL_DELAY_MAX && heal.since(exit.at) < CONFIRMED_MIN
-            })
-            .map(|(requested, heal)| Nanos(requested.0.midpoint(heal.0)))
-            .min();
-        add(
-            &exit.node,
-            Unreachable::Dead,
-            (middle.unwrap_or(exit.at), middle.is_some()),
-            &mut ends,
-        );
+    let is_planned_exit = |it: &&ProcessEvent| matches!(it.change, ProcessChange::Ended { asked_for: true, .. });
+    for exit in system.processes.iter().filter(is_planned_exit) {
+        all.entry(exit.node.clone())
+            .or_default()
+            .push(after_exit(history, system, &pod_restarts, exit));
     }
     for it in system.events::<NodeUnreachable>() {
-        let fault = history.faults_of(&system.name).find(|fault| fault.id == it.fault);
-        let heal = fault.and_then(|fault| fault.heal_requested);
-        let resumed = next_run(&it.node, it.at).filter(|_| it.why != Unreachable::CutOff);
-        let mut ends = [heal, resumed, Some(it.expires)].into_iter().flatten();
-        // On a busy host, confirming a fault can take as long as the fault lasts.
-        let late = fault
-            .and_then(|fault| fault.effective)
-            .zip(heal)
-            .filter(|(effective, heal)| it.at.since(*effective) > CONFIRMED_MIN && heal.since(it.at) < CONFIRMED_MIN);
-        let middle = late.map(|(effective, heal)| Nanos(effective.0.midpoint(heal.0)));
-        add(&it.node, it.why, (middle.unwrap_or(it.at), late.is_some()), &mut ends);
+        all.entry(it.node.clone())
+            .or_default()
+            .push(while_unreachable(history, system, it));
     }
     all
+}
+
+/// Returns the earliest time at which `node` may have served again after the time `after`.
+fn next_run(system: &SystemView, node: &str, after: Nanos) -> Option<Nanos> {
+    let mut later = system.processes.iter().filter(|it| it.node == node && it.at >= after);
+    let next = later.find(|it| matches!(it.change, ProcessChange::Started | ProcessChange::Continued));
+    next.map(|it| it.at.minus(NOTICE_DELAY))
+}
+
+/// Returns the middle of `fault` if it was confirmed more than `delay_max` after its effect, and only just before its heal. That
+/// happens on a busy host.
+fn middle_if_confirmed_late(fault: &FaultWindow, confirmed: Nanos, delay_max: Duration) -> Option<Nanos> {
+    let (effective, heal) = fault.effective.zip(fault.heal_requested)?;
+    let is_late = confirmed.since(effective) > delay_max && heal.since(confirmed) < CONFIRMED_MIN;
+    is_late.then(|| Nanos(effective.0.midpoint(heal.0)))
+}
+
+/// Returns the silence that follows a node's `exit`.
+fn after_exit(history: &History, system: &SystemView, pod_restarts: &[&PodRestart], exit: &ProcessEvent) -> Silence {
+    // A flap's own heal moves with each burst, which would lengthen a silence that has been judged.
+    let faults = history.faults_of(&system.name).filter(|it| it.bursts == 0);
+    let faults = faults.filter(|it| it.targets.contains(&exit.node) && it.healed.is_none_or(|at| at >= exit.at));
+    let pods = pod_restarts
+        .iter()
+        .filter(|it| it.node == exit.node && it.at >= exit.at);
+    let ends = faults
+        .clone()
+        .filter_map(|it| it.heal_requested)
+        .chain(pods.map(|it| it.released));
+    let end = ends
+        .chain(next_run(system, &exit.node, exit.at))
+        .fold(history.tear_down(), Nanos::min);
+    // A crash loop ends its node many times, and only the first exit confirms that fault.
+    let is_first_exit = |fault: &&FaultWindow| {
+        let between = fault.requested.unwrap_or(exit.at)..exit.at;
+        let mut changes = system
+            .processes
+            .iter()
+            .filter(|it| it.node == exit.node && between.contains(&it.at));
+        !changes.any(|it| it.change == ProcessChange::Started)
+    };
+    let kills = faults.filter(|it| it.effects.ends_nodes_at_once).filter(is_first_exit);
+    let middle = kills
+        .filter_map(|it| middle_if_confirmed_late(it, exit.at, KILL_DELAY_MAX))
+        .min();
+    Silence {
+        why: Unreachable::Dead,
+        during: middle.unwrap_or(exit.at)..end,
+        is_confirmed_late: middle.is_some(),
+    }
+}
+
+/// Returns the silence of a node that a fault has frozen or cut off.
+fn while_unreachable(history: &History, system: &SystemView, event: &NodeUnreachable) -> Silence {
+    let fault = history.faults_of(&system.name).find(|fault| fault.id == event.fault);
+    let resumed = next_run(system, &event.node, event.at).filter(|_| event.why != Unreachable::CutOff);
+    let ends = [fault.and_then(|it| it.heal_requested), resumed, Some(event.expires)];
+    let end = ends.into_iter().flatten().fold(history.tear_down(), Nanos::min);
+    let middle = fault.and_then(|it| middle_if_confirmed_late(it, event.at, CONFIRMED_MIN));
+    Silence {
+        why: event.why,
+        during: middle.unwrap_or(event.at)..end,
+        is_confirmed_late: middle.is_some(),
+    }
 }
 
 /// Describes each power loss of a disk that did not hold the acknowledged writes.

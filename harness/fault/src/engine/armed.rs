@@ -78,6 +78,7 @@ impl ArmedFault {
             lasts: false,
             targets: Vec::new(),
             effective: None,
+            lasts_from: None,
             evidence: reason,
         })
     }

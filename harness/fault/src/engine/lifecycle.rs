@@ -72,6 +72,7 @@ impl FaultContext {
             lasts,
             targets: self.targets().to_vec(),
             effective,
+            lasts_from: effective,
             evidence,
         };
         if !matches!(*stage, Stage::Armed) {
@@ -86,6 +87,13 @@ impl FaultContext {
             Ok(Injected::Active(seen)) => {
                 self.record_injection(id, Ok(&seen));
                 injection(Installed, self.state.lasts, Some(seen.at), seen.text)
+            }
+            Ok(Injected::Acknowledged { requested, at }) => {
+                self.record_injection(id, Ok(&requested));
+                Injection {
+                    lasts_from: Some(at),
+                    ..injection(Installed, self.state.lasts, Some(requested.at), requested.text)
+                }
             }
             Ok(Injected::Finished { began, ended }) => {
                 self.record_injection(id, Ok(&began));

@@ -90,6 +90,8 @@ pub struct Injection {
     pub targets: Vec<String>,
     /// The earliest time at which the fault can have had an effect.
     pub effective: Option<Nanos>,
+    /// The time from which its duration counts: `effective`, or when the last target acknowledged it.
+    pub lasts_from: Option<Nanos>,
     /// The evidence, or the reason why the fault was skipped.
     pub evidence: String,
 }

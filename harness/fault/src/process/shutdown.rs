@@ -14,8 +14,7 @@ pub(super) fn take_down(
 ) -> Result<ResolvedFault, SpecError> {
     let mut footprint = context.on_running(target)?;
     footprint.restarts_nodes = true;
-    // A power loss can take seconds to prepare, and the node answers during that time.
-    footprint.ends_nodes_at_once = signal == NodeSignal::Kill;
+    footprint.ends_nodes_at_once = signal != NodeSignal::Term;
     Ok(ResolvedFault::new(injector, footprint))
 }
 

@@ -413,12 +413,19 @@ async fn inject(
     lease: Duration,
 ) -> Result<InjectedFault, RunError> {
     let (lease_engine, lease_id) = (engine.clone(), id.clone());
+    let (started, start) = tokio::sync::oneshot::channel::<Nanos>();
+    let needs_heal = spec.info().heals;
     // The lease ends the fault, even a flap in mid-burst. The engine ignores the heal if the fault has already ended.
     tokio::spawn(boxed(async move {
         clock.sleep(lease).await;
+        // A fault that took effect late still lasts as long as it should.
+        if needs_heal && let Ok(start) = start.await {
+            clock.sleep_until(start.plus(lease)).await;
+        }
         let _ = lease_engine.heal(&lease_id).await;
     }));
     let injection = engine.inject(&id, spec).await?;
+    let _ = started.send(injection.lasts_from.unwrap_or_default());
     let events = recorder.timeline(0);
     let migration = events.iter().rev().find_map(|event| match &**event {
         Event::Migration(it) if it.id == id => match it.change {

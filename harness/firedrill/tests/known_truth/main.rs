@@ -7,6 +7,7 @@
 mod closing;
 mod election;
 mod in_memory;
+mod late_faults;
 mod registers;
 mod script;
 mod sessions;

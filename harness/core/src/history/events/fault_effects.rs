@@ -21,7 +21,7 @@ pub struct FaultEffects {
     /// Whether it is over once it has taken effect, such as a leader transfer. Any other fault may still get a heal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_no_heal: bool,
-    /// Whether it kills its target nodes as soon as it is requested. A power loss does not, because it takes time to prepare.
+    /// Whether its target nodes die when it takes effect. After a graceful stop, they may answer until they exit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_nodes_at_once: bool,
     /// A few words for its kind, such as `network partition`, if they differ from the kind's name.

@@ -1,0 +1,173 @@
+//! Faults that take effect later than planned, as a power loss does on a busy host.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use firedrill::{
+    base::Nanos,
+    controller::RunOutcome,
+    fault::{
+        BoxError, Evidence, FaultContext, FaultGroup, FaultKind, FaultKindInfo, Footprint, HealError, Injected,
+        Injector, ResolveContext, ResolvedFault, SpecError, Toggle, register_fault,
+    },
+    history::{self, Event, fault_windows},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::in_memory::run_scenario;
+
+/// A harmless fault whose start takes `ms`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+struct SlowStart {
+    ms: u64,
+    /// Whether the target switches it on, so that the harness knows only the request and the acknowledgement.
+    #[serde(default)]
+    is_toggle: bool,
+}
+
+register_fault!(SlowStart);
+
+impl FaultKind for SlowStart {
+    const INFO: FaultKindInfo = FaultKindInfo {
+        name: "slow_start",
+        group: FaultGroup::Dependency,
+        summary: "takes effect after a delay",
+        evidence: "none",
+        example: "slow_start: { ms: 0 }",
+        needs: &[],
+        heals: true,
+    };
+
+    fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
+        let (delay, footprint) = (
+            Duration::from_millis(self.ms),
+            Footprint::of(vec![context.id.to_owned()]),
+        );
+        Ok(match self.is_toggle {
+            true => ResolvedFault::new(SlowToggle(delay), footprint),
+            false => ResolvedFault::new(SlowInjector(delay), footprint),
+        })
+    }
+}
+
+struct SlowInjector(Duration);
+
+#[async_trait]
+impl Injector for SlowInjector {
+    async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
+        fault.clock().sleep(self.0).await;
+        Ok(Injected::Active((fault.clock().now(), "started".to_owned()).into()))
+    }
+
+    async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
+        Ok(Evidence::nothing_to_undo(fault.clock().now()))
+    }
+}
+
+struct SlowToggle(Duration);
+
+#[async_trait]
+impl Toggle for SlowToggle {
+    async fn set(&self, context: &FaultContext, active: bool) -> Result<String, BoxError> {
+        context.clock().sleep(self.0 * u32::from(active)).await;
+        Ok(String::new())
+    }
+
+    async fn verify(&self, _: &FaultContext, _: bool) -> Result<String, BoxError> {
+        Ok(String::new())
+    }
+}
+
+fn step(at: &str, delay_ms: u64, heal_after: &str) -> Value {
+    json!({ "at": at, "slow_start": { "ms": delay_ms }, "heal_after": heal_after })
+}
+
+/// Returns the outcome, and for each step when it took effect and was healed, in tenths of a second after the first request.
+async fn run(steps: &[Value]) -> (RunOutcome, Vec<(u64, u64)>) {
+    let scenario = json!({
+        "version": 2, "name": "late", "description": "Late faults.", "seed": 1, "steps": steps,
+        "system": {
+            "kind": "known_closing", "nodes": 2, "members": 2, "node": 0, "key": 0, "bug": "None",
+            "is_broker": false, "allows_loss": false, "is_ordered": false,
+        },
+        "load": [{ "request": {}, "rate": "60/s" }],
+        "steady_state": { "for": "3s", "require": ["request.success >= 99%"] },
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let outcome = run_scenario(scenario.to_string(), dir.path()).await;
+    let events = history::read(&dir.path().join("run").join(history::FILE_NAME))
+        .unwrap()
+        .events;
+    let of_faults = events.into_iter().filter_map(|event| match event {
+        Event::Fault(it) => Some(it),
+        _ => None,
+    });
+    let mut faults = fault_windows(&Vec::from_iter(of_faults));
+    faults.sort_by(|a, b| a.id.cmp(&b.id));
+    let origin = faults[0].requested.unwrap();
+    let tenths = |at: Option<_>| (Nanos::since(at.unwrap(), origin).as_millis() as u64 + 50) / 100;
+    (
+        outcome,
+        faults
+            .iter()
+            .map(|it| (tenths(it.effective), tenths(it.healed)))
+            .collect(),
+    )
+}
+
+#[tokio::test]
+async fn late_fault_lasts_as_long_as_planned_and_delays_later_steps() {
+    let (outcome, times) = run(&[step("1s", 2000, "500ms"), step("5s", 0, "1s")]).await;
+    assert_eq!(
+        (outcome.exit_code, times),
+        (0, vec![(20, 25), (60, 70)]),
+        "{:?}",
+        outcome.reasons
+    );
+}
+
+#[tokio::test]
+async fn toggle_lasts_from_its_acknowledgement() {
+    let slow = json!({ "at": "1s", "slow_start": { "ms": 2000, "is_toggle": true }, "heal_after": "1s" });
+    assert_eq!(run(&[slow]).await.1, [(0, 30)]);
+}
+
+#[tokio::test]
+async fn late_fault_keeps_its_overlap_with_an_earlier_one() {
+    let (outcome, times) = run(&[step("1s", 0, "4s"), step("2s", 2000, "5s")]).await;
+    assert_eq!(
+        (outcome.exit_code, times),
+        (0, vec![(0, 60), (30, 80)]),
+        "{:?}",
+        outcome.reasons
+    );
+}
+
+#[tokio::test]
+async fn simultaneous_late_faults_move_the_timeline_once() {
+    let (outcome, times) = run(&[step("1s", 1000, "2s"), step("1s", 1000, "2s"), step("5s", 0, "1s")]).await;
+    assert_eq!(
+        (outcome.exit_code, times),
+        (0, vec![(10, 30), (10, 30), (50, 60)]),
+        "{:?}",
+        outcome.reasons
+    );
+}
+
+#[tokio::test]
+async fn fault_that_a_later_step_or_heal_overtakes_is_inconclusive() {
+    for (steps, successor) in [
+        ([step("1s", 2000, "3s"), step("2s", 0, "3s")], "step 2-slow_start"),
+        (
+            [step("1s", 0, "2s"), step("2s", 2000, "3s")],
+            "the heal of 1-slow_start",
+        ),
+    ] {
+        let (outcome, _) = run(&steps).await;
+        assert_eq!(outcome.exit_code, 5, "{:?}", outcome.reasons);
+        let expected = format!("later than planned, and {successor} came before it");
+        assert!(outcome.reasons.concat().contains(&expected), "{:?}", outcome.reasons);
+    }
+}
