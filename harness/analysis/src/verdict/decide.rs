@@ -43,14 +43,8 @@ pub(super) fn decide(
     torn: Option<&str>,
 ) -> RunAnalysis {
     let policies = Vec::from_iter(checks.checkers().iter().map(|it| it.policy()));
-    let (mut findings, mut recovery) = std::thread::scope(|scope| {
-        let findings = scope.spawn(|| checks.finish(&history));
-        let recovery = metrics.recovery(&history, Duration::ZERO);
-        (
-            findings.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            recovery,
-        )
-    });
+    let mut findings = checks.finish(&history);
+    let mut recovery = metrics.recovery(&history, Duration::ZERO);
     let evidence = evidence(&history);
     let overload = Overload::of(&history);
     for (finding, policy) in findings.iter_mut().zip(policies) {

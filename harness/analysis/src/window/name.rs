@@ -51,15 +51,21 @@ impl Borrow<str> for Name {
     }
 }
 
+/// Compares from the end, where names such as `shard-1` and `shard-2` differ. For short texts, that is faster than `memcmp`.
+#[inline]
+fn is_same(a: &str, b: &str) -> bool {
+    a.len() == b.len() && a.bytes().zip(b.bytes()).rev().all(|(a, b)| a == b)
+}
+
 impl PartialEq for Name {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0) || self.0.1 == other.0.1
+        Arc::ptr_eq(&self.0, &other.0) || is_same(self, other)
     }
 }
 
 impl PartialEq<str> for Name {
     fn eq(&self, other: &str) -> bool {
-        std::ptr::eq(self.as_str(), other) || self.as_str() == other
+        std::ptr::eq(self.as_str(), other) || is_same(self, other)
     }
 }
 
@@ -71,7 +77,7 @@ impl PartialEq<&str> for Name {
 
 impl PartialEq<String> for Name {
     fn eq(&self, other: &String) -> bool {
-        self.as_str() == other
+        is_same(self, other)
     }
 }
 

@@ -9,7 +9,7 @@ use std::{array, ops::Range};
 use firedrill_core::base::LookupMap;
 
 /// A block holds the rows of this many consecutive ids.
-pub(super) const BLOCK_IDS: u64 = 1024;
+pub(super) const BLOCK_IDS: u64 = 256;
 /// A block may have this many unpacked rows, or an eighth of its size if that is more.
 const UNPACKED_MAX: usize = 4096;
 /// The fraction bits of a slope.

@@ -128,6 +128,23 @@ fn next_start<T>(intervals: &[T], at: Nanos, edges: fn(&T) -> (Nanos, Option<Nan
     intervals.get(ended).map(|it| edges(it).0)
 }
 
+/// Returns the first of the sorted `samples` that has the earliest `time`, and that time. No time may precede its sample's
+/// scheduled time.
+fn earliest<'a>(
+    samples: impl Iterator<Item = &'a Sample<'a>>,
+    time: impl Fn(&Sample<'_>) -> Nanos,
+) -> Option<(Nanos, &'a Sample<'a>)> {
+    let mut found: Option<(Nanos, &Sample<'_>)> = None;
+    for sample in samples {
+        match found {
+            Some((at, _)) if at <= sample.intended => break,
+            Some((at, _)) if at <= time(sample) => {}
+            _ => found = Some((time(sample), sample)),
+        }
+    }
+    found
+}
+
 /// The part of an outage that is attributed to an episode.
 #[derive(Clone, Copy)]
 struct OutageSlice {
@@ -393,9 +410,8 @@ impl RowBuilder<'_> {
         let (Some(baseline), Some(slices)) = (self.baseline, slices) else {
             return Measurement::Unresolved;
         };
-        let noticed = |s| (baseline.noticed_at(s).max(episode.effective), s);
-        let impacted = self.impacted(episode, baseline, slices).map(noticed);
-        let Some((at, first)) = impacted.min_by_key(|(at, s)| (*at, s.intended)) else {
+        let noticed = |s: &Sample<'_>| baseline.noticed_at(s).max(episode.effective);
+        let Some((at, first)) = earliest(self.impacted(episode, baseline, slices), noticed) else {
             return match resolved {
                 true => Measurement::None,
                 false => Measurement::Unresolved,
@@ -423,7 +439,7 @@ impl RowBuilder<'_> {
         let since_effect = |at: Nanos| millis(at.since(episode.effective));
         let impacted = self.impacted(episode, baseline, &slices);
         let proofs = impacted.filter(|s| !baseline.is_harness_lag(s));
-        let proven = proofs.map(|s| baseline.noticed_at(s).plus(s.lag).min(s.done)).min();
+        let proven = earliest(proofs, |s| baseline.noticed_at(s).plus(s.lag).min(s.done)).map(|(at, _)| at);
         let hidden = possible.first().filter(|it| it.is_harness_lag);
         match (estimate, proven) {
             (Measurement::Value { value, below, .. }, Some(at)) => {

@@ -97,13 +97,12 @@ impl Flags {
         samples: &[Sample<'_>],
         (series, count_of_series): (&[[u32; KINDS]], usize),
         shards: &Shards,
-        is_flagged: impl Fn(&Sample<'_>) -> bool,
+        of: Vec<bool>,
     ) -> Self {
-        let of: Vec<bool> = samples.iter().map(is_flagged).collect();
         let (mut incidents, mut is_persistent) = (vec![0; samples.len()], Vec::new());
         // For each series whose latest operation was flagged: that operation's incident and time.
         let mut flagged: Vec<Option<(usize, Nanos)>> = vec![None; count_of_series];
-        for shard in shards.values() {
+        for shard in shards.indexes.values() {
             let mut flagged_before = vec![0];
             shard
                 .iter()
@@ -154,8 +153,14 @@ impl Flags {
     }
 }
 
-/// The indexes of each shard's samples, by the number of the shard's series.
-type Shards = BTreeMap<u32, Vec<usize>>;
+/// The samples of each shard.
+#[derive(Default)]
+struct Shards {
+    /// The indexes of a shard's samples, by the number of the shard's series.
+    indexes: BTreeMap<u32, Vec<usize>>,
+    /// The position of each sample among those of its shard.
+    positions: Vec<u32>,
+}
 
 /// An interval in which the operations of one series waited or failed, and none succeeded.
 #[derive(Clone, Copy, Debug)]
@@ -207,32 +212,34 @@ impl<'a> Series<'a> {
     /// Examines `samples`, which must be sorted by `intended`.
     pub(crate) fn of(samples: &'a [Sample<'a>], totals: &Totals<'a>, baseline: &Baseline) -> Self {
         let mut found = Self::default();
-        if !samples.iter().any(|it| baseline.is_held(it)) {
+        let is_held = Vec::from_iter(samples.iter().map(|it| baseline.is_held(it)));
+        if !is_held.contains(&true) {
             return found;
         }
         let (all, series) = number_series(samples);
+        let mut lengths = vec![0; all.len()];
+        for number in series.as_flattened().iter().filter(|it| **it != NO_SERIES) {
+            lengths[*number as usize] += 1;
+        }
         // The series with a held operation, in the order of those operations.
         let (mut places, mut affected) = (vec![None; all.len()], Vec::<(u32, Vec<usize>)>::new());
-        for number in samples
-            .iter()
-            .zip(&series)
-            .filter(|it| baseline.is_held(it.0))
-            .flat_map(|it| *it.1)
-        {
+        for number in is_held.iter().zip(&series).filter(|it| *it.0).flat_map(|it| *it.1) {
             if let Some(place @ None) = places.get_mut(number as usize) {
                 *place = Some(affected.len());
-                affected.push((number, Vec::new()));
+                affected.push((number, Vec::with_capacity(lengths[number as usize])));
             }
         }
-        let mut shards = Shards::new();
+        let mut shards = Shards::default();
         for (index, numbers) in series.iter().enumerate() {
-            shards.entry(numbers[SHARD_KIND]).or_default().push(index);
+            let shard = shards.indexes.entry(numbers[SHARD_KIND]).or_default();
+            shards.positions.push(u32::try_from(shard.len()).unwrap_or(u32::MAX));
+            shard.push(index);
             for place in numbers.iter().filter_map(|number| *places.get(*number as usize)?) {
                 affected[place].1.push(index);
             }
         }
-        let held = Flags::new(samples, (&series, all.len()), &shards, |s| baseline.is_held(s));
-        let bad = Flags::new(samples, (&series, all.len()), &shards, |s| baseline.is_bad(s));
+        let is_bad = samples.iter().map(|it| baseline.is_bad(it)).collect();
+        let [held, bad] = [is_held, is_bad].map(|flags| Flags::new(samples, (&series, all.len()), &shards, flags));
         let [mut bad_runs, mut held_runs] = [(); 2].map(|()| vec![Vec::new(); all.len()]);
         let total = |key: &Key<&'a Name>, indexes: &[usize]| {
             let time = |position: usize| samples[indexes[position]].intended;
@@ -400,8 +407,8 @@ impl<'a> OneSeries<'a, '_> {
 
     /// Estimates the probability that an operation of another series was flagged at the time of sample `index`.
     fn flagged_share_around(&self, index: usize, flags: &[bool], with_probes: bool) -> f64 {
-        let shard = &self.shards[&self.series[index][SHARD_KIND]];
-        let (earlier, later) = shard.split_at(shard.partition_point(|it| *it < index));
+        let shard = &self.shards.indexes[&self.series[index][SHARD_KIND]];
+        let (earlier, later) = shard.split_at(self.shards.positions[index] as usize);
         let before = |most| self.tally(earlier.iter().rev(), flags, with_probes, most);
         let after = |most| self.tally(later.iter(), flags, with_probes, most);
         let share = |(flagged, all): (f64, f64)| flagged / all.max(1.0);
@@ -459,10 +466,15 @@ impl<'a> OneSeries<'a, '_> {
 
     fn starvations(&self, runs: Vec<(Range<usize>, Evidence)>, held: &Flags, found: &mut Vec<Starvation<'a>>) {
         let all = (0..self.indexes.len()).map(|position| self.at(position));
-        let mut successes: Vec<&Sample<'_>> = all.filter(|s| s.ok).collect();
-        sort_nearly_sorted(&mut successes, |s| s.done);
-        let gap_of = |at: Nanos| successes.partition_point(|s| s.done <= at);
-        let ends = |gap: usize| (gap.checked_sub(1).map(|it| successes[it]), successes.get(gap).copied());
+        // Each with its end, so that sorting and searching need not visit the samples.
+        let successes = LazyCell::new(|| {
+            let mut successes = Vec::from_iter(all.filter(|s| s.ok).map(|s| (s.done, s)));
+            sort_nearly_sorted(&mut successes, |(done, _)| *done);
+            successes
+        });
+        let gap_of = |at: Nanos| successes.partition_point(|(done, _)| *done <= at);
+        let success = |index: usize| successes.get(index).map(|(_, sample)| *sample);
+        let ends = |gap: usize| (gap.checked_sub(1).and_then(success), success(gap));
         for (run, evidence) in runs {
             let run: Vec<&Sample<'_>> = run.map(|position| self.at(position)).collect();
             // The wait of a single operation needs no further evidence.
@@ -474,7 +486,7 @@ impl<'a> OneSeries<'a, '_> {
                 .filter(is_informative)
                 .filter_map(|s| Some((*s, s.waiting_since.get()?)));
             // Paths are so many that each slow operation would have one to itself.
-            for (sample, accepted) in waited.filter(|_| !matches!(self.key, Key::Path(..))) {
+            for (sample, accepted) in waited.take_while(|_| !matches!(self.key, Key::Path(..))) {
                 // The back-off before a retry that succeeds at once is the client's own delay.
                 let is_prompt = sample.done.since(sample.sent) <= self.baseline.normal_latency();
                 let until = sample.last_error.get().filter(|_| is_prompt).unwrap_or(sample.done);
@@ -512,11 +524,15 @@ impl<'a> OneSeries<'a, '_> {
                 // that may reach beyond them.
                 let operations = waiting.chunk_by(|a, b| a.intended == b.intended).count();
                 let most = |edge: &Sample<'_>| {
-                    let index = self.samples.partition_point(|s| s.intended < edge.intended);
-                    let own = self.indexes[self.indexes.partition_point(|it| *it < index)];
-                    let with_probes = edge.probe || matches!(self.key, Key::Load(_));
-                    let is_own = is_shard_down || self.flagged_share_around(own, &held.of, with_probes) < GENERAL_MIN;
-                    let reaches = is_own && (operations >= STEADY_MIN || !first.ok);
+                    let is_own = || {
+                        let own = self
+                            .indexes
+                            .partition_point(|it| self.samples[*it].intended < edge.intended);
+                        let with_probes = edge.probe || matches!(self.key, Key::Load(_));
+                        is_shard_down
+                            || self.flagged_share_around(self.indexes[own], &held.of, with_probes) < GENERAL_MIN
+                    };
+                    let reaches = (operations >= STEADY_MIN || !first.ok) && is_own();
                     self.idle.min(to.since(first.intended)) * u32::from(reaches)
                 };
                 let (early, late) = (most(first), most(last));
@@ -540,7 +556,7 @@ impl<'a> OneSeries<'a, '_> {
 
     /// Returns whether `run` is a steady series of failures of a whole shard, which the successes of other shards would hide.
     fn is_shard_down(&self, run: &[&Sample<'_>]) -> bool {
-        if !matches!(self.key, Key::Shard(_)) || self.shards.len() < 2 {
+        if !matches!(self.key, Key::Shard(_)) || self.shards.indexes.len() < 2 {
             return false;
         }
         let failures = Vec::from_iter(run.iter().filter(|s| !s.ok).map(|s| s.intended));

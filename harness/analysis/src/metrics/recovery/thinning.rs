@@ -282,7 +282,9 @@ struct Client {
     track: usize,
     /// Its place in [`Thinner::latest`].
     slot: usize,
-    /// The slowest since the last edge, other than a probe.
+    /// The longest latency since the last edge, other than a probe's.
+    longest: Option<Duration>,
+    /// The sample with that latency, unless it is kept anyway.
     slowest: Option<StoredSample>,
 }
 
@@ -380,10 +382,10 @@ impl Thinner {
         is_kept |= self.tracks[client.track].add(now, client.slot, is_kept);
         self.latest[route.slot] = *sample;
         self.latest[client.slot] = *sample;
-        let is_slower = |it: &StoredSample| sample.latency() > it.latency();
-        if !sample.probe && client.slowest.as_ref().is_none_or(is_slower) {
-            let is_first = client.slowest.replace(*sample).is_none();
+        if !sample.probe && Some(sample.latency()) > client.longest {
+            let is_first = client.longest.replace(sample.latency()).is_none();
             self.users.extend(is_first.then_some(sample.session));
+            client.slowest = (!is_kept).then_some(*sample);
         }
         shard.add(sample, is_kept, &mut self.kept);
     }
@@ -395,7 +397,10 @@ impl Thinner {
             self.all.keep(edge.plus(self.p99), &self.latest, &mut self.kept);
         }
         while self.edges.pop_if(|edge| *edge <= now).is_some() {
-            let slowest = self.clients.iter_mut().filter_map(|it| it.slowest.take());
+            let slowest = self
+                .clients
+                .iter_mut()
+                .filter_map(|it| it.longest.take().and_then(|_| it.slowest.take()));
             self.kept.extend(slowest);
             for shard in &mut self.shards {
                 shard.keep_latest(EDGE_MARGIN);
@@ -448,6 +453,7 @@ impl Thinner {
         let client = index_of(&mut self.client_of, key, &mut self.clients, || Client {
             track: track(Key::Session(sample.session)),
             slot: slot(),
+            longest: None,
             slowest: None,
         });
         (route, client)
