@@ -22,6 +22,8 @@ system:
   # A member answers no request until it has a quorum, so only its port can be checked.
   ready: { tcp: client }
   client: etcd
+  # When all members stop at once, the leader waits for seconds to hand over to one that has already gone.
+  tear_down_timeout: 200ms
   env: { ETCDCTL_ENDPOINTS: "{listen:client}", ETCDCTL_COMMAND_TIMEOUT: 2s }
   # etcd refuses membership changes until its members have been connected for 5 s, so these repeat until the member list
   # shows the change.

@@ -86,6 +86,8 @@ pub struct StopPolicy {
     pub signal: Option<StopSignal>,
     /// How long to wait for the node to exit. It is left running after that.
     pub timeout: Duration,
+    /// How long to wait for the node to exit at the end of the run. It is killed after that.
+    pub tear_down_timeout: Duration,
 }
 
 impl Default for StopPolicy {
@@ -93,6 +95,7 @@ impl Default for StopPolicy {
         Self {
             signal: None,
             timeout: STOP_TIMEOUT,
+            tear_down_timeout: Duration::from_secs(5),
         }
     }
 }

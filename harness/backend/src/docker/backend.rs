@@ -45,8 +45,8 @@ use crate::{
 
 /// Listen address of client links. Clients run inside the harness.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
-/// Maximum wait for a node to exit during teardown, after which it is killed.
-const TEAR_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum wait for a container to exit after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum wait for an exited node's last output to reach its log.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Process events that a slow subscriber may lag behind.
@@ -341,7 +341,7 @@ impl Backend for DockerBackend {
             }),
             Err(failure) => {
                 let one = BTreeMap::from([(node.name.clone(), Arc::clone(&container))]);
-                self.signal_and_wait(&one, NodeSignal::Kill, TEAR_DOWN_TIMEOUT).await;
+                self.signal_and_wait(&one, NodeSignal::Kill, KILL_TIMEOUT).await;
                 // Wait for the last output, which usually explains the failure.
                 tokio::select! {
                     biased;
@@ -394,14 +394,13 @@ impl Backend for DockerBackend {
         // Wait for resources that are still being created.
         let _exclusive = self.creating.write().await;
         let running = self.alive();
+        let timeout = running.values().map(|it| it.stop_policy().tear_down_timeout).max();
         let killed = self
-            .signal_and_wait(&running, NodeSignal::Term, TEAR_DOWN_TIMEOUT)
+            .signal_and_wait(&running, NodeSignal::Term, timeout.unwrap_or_default())
             .await;
         let mut survivors = running.clone();
         survivors.retain(|name, _| killed.contains(name));
-        let unkilled = self
-            .signal_and_wait(&survivors, NodeSignal::Kill, TEAR_DOWN_TIMEOUT)
-            .await;
+        let unkilled = self.signal_and_wait(&survivors, NodeSignal::Kill, KILL_TIMEOUT).await;
         self.containers.remove_all().await;
         // This removes the networks, and verifies that nothing else is left.
         let Owner { run, system } = &self.containers.owner;

@@ -45,8 +45,6 @@ use crate::{
 
 /// Maximum wait for the kernel to kill, stop or resume a process.
 pub(super) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum wait for a node to exit during teardown, after which it is killed.
-const TEAR_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Listen address of all nodes and links.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// Process events that a slow subscriber may lag behind.
@@ -358,7 +356,8 @@ impl Backend for ProcessBackend {
             // A frozen node must be resumed before it can exit.
             process.signal(Signal::SIGCONT);
         }
-        let killed = self.wait_for_exits(&running, TEAR_DOWN_TIMEOUT).await;
+        let timeout = running.values().map(|it| it.stop.tear_down_timeout).max();
+        let killed = self.wait_for_exits(&running, timeout.unwrap_or_default()).await;
         for name in &killed {
             running[name].signal(Signal::SIGKILL);
         }

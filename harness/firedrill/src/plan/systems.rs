@@ -65,6 +65,7 @@ fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str
         lifecycle: Lifecycle {
             start_timeout_ms: system.start_timeout.map(|it| it.as_millis()),
             stop_timeout_ms: system.stop_timeout.map(|it| it.as_millis()),
+            tear_down_timeout_ms: system.tear_down_timeout.map(|it| it.as_millis()),
             stop_signal: system.command().and_then(|own| own.stop_signal),
         },
         project: system.project.clone(),

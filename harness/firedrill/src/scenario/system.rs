@@ -61,6 +61,9 @@ pub struct SystemEntry {
     /// How long a node may take to exit after the stop signal. Beyond it the run is inconclusive. Defaults to 30s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_timeout: Option<HumanDuration>,
+    /// How long a process or container gets to exit at the end of the run, before it is killed. Defaults to 5s.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tear_down_timeout: Option<HumanDuration>,
     /// The keys of its kind.
     #[serde(flatten)]
     own: KindKeys,
@@ -79,6 +82,7 @@ const COMMON_KEYS: &[&str] = &[
     "project",
     "start_timeout",
     "stop_timeout",
+    "tear_down_timeout",
 ];
 
 impl SystemEntry {

@@ -41,6 +41,8 @@ pub struct Lifecycle {
     pub start_timeout_ms: Option<u64>,
     /// Time from the stop signal until the node must have exited.
     pub stop_timeout_ms: Option<u64>,
+    /// Time from the stop signal at the end of the run until the node is killed.
+    pub tear_down_timeout_ms: Option<u64>,
     /// The signal for graceful shutdown.
     pub stop_signal: Option<StopSignal>,
 }
@@ -55,6 +57,9 @@ impl Lifecycle {
     pub fn apply(self, mut node: NodeSpec) -> NodeSpec {
         node.start_timeout = self.start_timeout_ms.map_or(node.start_timeout, Duration::from_millis);
         node.stop.timeout = self.stop_timeout_ms.map_or(node.stop.timeout, Duration::from_millis);
+        node.stop.tear_down_timeout = self
+            .tear_down_timeout_ms
+            .map_or(node.stop.tear_down_timeout, Duration::from_millis);
         node.stop.signal = self.stop_signal;
         node
     }

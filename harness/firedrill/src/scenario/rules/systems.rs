@@ -49,6 +49,7 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
     for (name, timeout) in [
         ("start_timeout", system.start_timeout),
         ("stop_timeout", system.stop_timeout),
+        ("tear_down_timeout", system.tear_down_timeout),
     ] {
         findings.check(
             timeout.is_none_or(|it| it.as_millis() > 0),
