@@ -64,6 +64,7 @@ def firedrill(program, rate, seconds, directory, **request):
     run = json.loads((out / "run.json").read_text())
     load = run["load"]
     notes = f"exit {run['exit_code']}, lag p99 {load['lag_p99_ms']:.2f} ms, {load['shed']} shed"
+    notes += "".join(f"; {reason}" for reason in run["reasons"])
     return rate * load["ok"] / load["offered"], processor / load["ok"], notes
 
 

@@ -7,7 +7,7 @@ use firedrill_core::{
     history::{CONSUMER, Phase, ProcessChange},
 };
 
-use crate::window::{History, Item, Sighting, Source, SystemView};
+use crate::window::{History, Item, SeenItem, Source, SystemView};
 
 /// Formats a run time, such as `12.345 s`.
 #[must_use]
@@ -66,7 +66,7 @@ pub fn message_by_id(system: &SystemView, item: u64) -> String {
 
 /// Describes where and when a message was observed.
 #[must_use]
-pub fn sighting(it: &Sighting<'_>) -> String {
+pub fn seen_item(it: &SeenItem<'_>) -> String {
     let how = match it.source {
         Source::Delivery { device: to, .. } => format!("delivered to {}", device(to.user, to.device)),
         Source::ClientRead(user, number) => format!("read on {}", device(user, number)),
@@ -75,8 +75,8 @@ pub fn sighting(it: &Sighting<'_>) -> String {
     format!("{how} at {} ({}/{})", timestamp(it.at), it.log, it.position)
 }
 
-/// Describes the device or the read in whose order a sighting lies.
-pub(crate) fn observer(it: &Sighting<'_>) -> String {
+/// Describes the device or the read that saw the item.
+pub(crate) fn observer(it: &SeenItem<'_>) -> String {
     match it.source {
         Source::Delivery { device: to, .. } => device(to.user, to.device),
         Source::ClientRead(user, number) => device(user, number),

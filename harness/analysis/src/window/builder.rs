@@ -18,11 +18,11 @@ use firedrill_core::{
 };
 
 use super::{
-    Entry, History, Input, SessionUpdate, Sighting, Source, StoredRead, SystemView,
+    Entry, History, Input, SeenItem, SessionUpdate, Source, StoredRead, SystemView,
     counts::OperationCounts,
     extension, health, host,
     node_requests::{NodeRequests, Request},
-    queue::{BATCH, Patience, Queue, Waiting},
+    queue::{BATCH, Queue, WaitLimits, Waiting},
     quiet::Activity,
     watermark::{Limits, Watermarks},
 };
@@ -43,7 +43,7 @@ const LATENESS_MAX: Duration = Duration::from_secs(3);
 const LOOK_AHEAD_MIN: Duration = Duration::from_secs(2);
 /// A block of rows is packed if it is still needed this long after its last change, or else after it was passed on.
 const UNPACKED_MAX: Duration = Duration::from_secs(10);
-/// How much longer than the load's timeout a sighting waits for its write.
+/// How much longer than the load's timeout an item that was seen waits for its write.
 const WRITE_GRACE: Duration = Duration::from_secs(10);
 const END: Nanos = Nanos(u64::MAX);
 
@@ -63,7 +63,7 @@ pub struct HistoryBuilder {
     is_stale: bool,
     has_restore: bool,
     next_round: Nanos,
-    patience: Patience,
+    wait_limits: WaitLimits,
     /// How far the watermark of operations stays behind `known_until`.
     look_ahead: Duration,
     /// When the watermarks move next. [`END`] if nothing is passed on before the last event.
@@ -121,7 +121,7 @@ impl HistoryBuilder {
         let longest =
             |ms: fn(&RecordedLoad) -> u64| Duration::from_millis(header.plan.loads.iter().map(ms).max().unwrap_or(0));
         let first = longest(|it| it.timeout_ms).saturating_add(WRITE_GRACE);
-        let patience = Patience {
+        let wait_limits = WaitLimits {
             first,
             retry: first.saturating_add(longest(|it| it.backoff_max_ms)),
         };
@@ -153,7 +153,7 @@ impl HistoryBuilder {
             is_stale: false,
             has_restore: false,
             next_round: Nanos(0),
-            patience,
+            wait_limits,
             look_ahead,
             next_pass: Nanos(0),
             known_until: Nanos(0),
@@ -299,7 +299,7 @@ impl HistoryBuilder {
                         Source::ClientRead(read.user, read.device),
                     );
                     let entries = &mut read.items.iter().map(|found| (found, source));
-                    self.add_sightings(event.system(), at, log, entries, observer);
+                    self.add_seen_items(event.system(), at, log, entries, observer);
                 }
                 self.history.revision += u64::from(is_fault_evidence(event));
             }
@@ -452,7 +452,7 @@ impl HistoryBuilder {
             is_full,
             is_repeat: it.is_repeat,
         });
-        self.add_sightings(
+        self.add_seen_items(
             &read.system,
             read.ended,
             stored.log.id(),
@@ -463,7 +463,7 @@ impl HistoryBuilder {
     }
 
     /// A final read is too large to queue, so only the entries whose write is still open wait.
-    fn add_sightings(
+    fn add_seen_items(
         &mut self,
         name: &str,
         at: Nanos,
@@ -478,7 +478,7 @@ impl HistoryBuilder {
         let (system, mut news, mut ready) = (&self.history.systems[name], Vec::new(), Vec::new());
         for (found, source) in entries {
             let write = found.item.and_then(|item| system.operations.write(item));
-            ready.push(system.sighting(at, found, log, write.as_ref(), source));
+            ready.push(system.seen_item(at, found, log, write.as_ref(), source));
             let acked = ready
                 .last()
                 .and_then(|it| it.write.as_ref())
@@ -495,10 +495,10 @@ impl HistoryBuilder {
                 }
             }
             if ready.len() == BATCH {
-                pass_on(&mut ready, |it| Input::Sighting(it), &self.history, system, observer);
+                pass_on(&mut ready, |it| Input::Seen(it), &self.history, system, observer);
             }
         }
-        pass_on(&mut ready, |it| Input::Sighting(it), &self.history, system, observer);
+        pass_on(&mut ready, |it| Input::Seen(it), &self.history, system, observer);
         self.is_outdated |= news
             .iter()
             .any(|(item, _)| self.feeds[place].watermarks.undelivered.contains(*item));
@@ -562,7 +562,7 @@ impl HistoryBuilder {
             scheduled_before: self.known_until.minus(self.look_ahead),
             known_until: self.known_until,
             steady_end,
-            retry_interval: self.patience.retry,
+            retry_interval: self.wait_limits.retry,
         };
         let (mut may_forget, stable_for) = (Vec::new(), history.stable_for());
         for (system, feed) in history.systems.values().zip(&mut self.feeds) {
@@ -614,7 +614,7 @@ impl HistoryBuilder {
             if !inputs.is_empty() {
                 each(&inputs);
             }
-            feed.queue.release(system, until, self.patience, each);
+            feed.queue.release(system, until, self.wait_limits, each);
         }
     }
 
@@ -756,16 +756,16 @@ fn is_fault_evidence(event: &Custom<dyn CustomEvent>) -> bool {
     event.get::<NodeUnreachable>().is_some() || event.get::<DiskPowerLoss>().is_some()
 }
 
-/// Passes on a batch of sightings, and clears it.
+/// Passes on a batch of items that were seen, and clears it.
 fn pass_on(
-    sightings: &mut Vec<Sighting<'_>>,
-    input: impl for<'a> Fn(&'a Sighting<'a>) -> Input<'a>,
+    seen_items: &mut Vec<SeenItem<'_>>,
+    input: impl for<'a> Fn(&'a SeenItem<'a>) -> Input<'a>,
     history: &History,
     system: &SystemView,
     observer: &mut Observer<'_>,
 ) {
-    observer(history, system, &Vec::from_iter(sightings.iter().map(input)));
-    sightings.clear();
+    observer(history, system, &Vec::from_iter(seen_items.iter().map(input)));
+    seen_items.clear();
 }
 
 /// Passes on the entries of the final reads, and notes which items they hold and where.
@@ -796,22 +796,22 @@ fn replay_final_reads(history: &mut History, name: &str, observer: &mut Observer
                 is_full: true,
                 is_repeat: found.is_repeat,
             };
-            let mut sighting = system.sighting(
+            let mut seen_item = system.seen_item(
                 read.ended,
                 &entry,
                 read.log.id(),
                 system.operations.write(item).as_ref(),
                 source,
             );
-            match sighting.write.as_ref().filter(|it| *it.log == read.log) {
+            match seen_item.write.as_ref().filter(|it| *it.log == read.log) {
                 Some(write) if evidence.stored.insert(item) && write.position != Some(found.position) => {
                     evidence.positions.insert(item, found.position);
                 }
                 Some(_) => {}
                 None => drop(evidence.misplaced.insert((item, read.log.id()))),
             }
-            sighting.order = (!found.is_repeat && read.log != ID_SET).then_some(order);
-            batch.push(sighting);
+            seen_item.order = (!found.is_repeat && read.log != ID_SET).then_some(order);
+            batch.push(seen_item);
             if batch.len() == BATCH {
                 pass_on(&mut batch, |it| Input::Stored(it), history, system, observer);
             }

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 use super::{
     CommitStatus, History, Item, Name, SystemView,
-    operations::{Row, until_steady_end},
+    operations::{OperationRow, until_steady_end},
     table::{Table, narrow},
 };
 
@@ -183,7 +183,7 @@ impl SystemView {
         Some(&self.streams[*self.arrivals.streams.get(&(device.index, log.id()))?])
     }
 
-    fn base(&self, write: Option<&Row>) -> Base {
+    fn base(&self, write: Option<&OperationRow>) -> Base {
         write.map_or([0; 3], |row| {
             let log = self.operations.routes[row.route as usize].log;
             [row.done.0, row.answered.unwrap_or(0), log.unwrap_or(0).into()]
@@ -252,7 +252,7 @@ impl SystemView {
     }
 
     /// Keeps the arrivals of an item as they are while its write changes from `before` to `after`.
-    pub(super) fn rebase_arrivals(&mut self, item: u64, before: Option<&Row>, after: &Row) {
+    pub(super) fn rebase_arrivals(&mut self, item: u64, before: Option<&OperationRow>, after: &OperationRow) {
         let mut rows = SmallVec::<[_; 4]>::new();
         self.arrivals.rows.for_id(item, |row| rows.push(row));
         for mut row in rows {

@@ -28,9 +28,9 @@ pub enum Input<'a> {
     /// operation that sent its message.
     Deliveries(&'a [Delivery<'a>]),
     /// A message was delivered or read. This waits for the last attempt of its write.
-    Sighting(&'a Sighting<'a>),
-    /// An entry of a final read. Those of one log are in order. These come last, and each has been a [`Input::Sighting`] before.
-    Stored(&'a Sighting<'a>),
+    Seen(&'a SeenItem<'a>),
+    /// An entry of a final read. Those of one log are in order. These come last, and each has been an [`Input::Seen`] before.
+    Stored(&'a SeenItem<'a>),
     /// A notification arrived.
     Notification(&'a Device, &'a Notification),
     /// A session changed at this time.
@@ -47,7 +47,7 @@ pub enum Input<'a> {
 
 /// One observation of a message body.
 #[derive(Clone, Copy, Debug)]
-pub struct Sighting<'a> {
+pub struct SeenItem<'a> {
     /// When it was observed. For a read, this is when it ended.
     pub at: Nanos,
     /// The item id found in the body, or `None` if the body was unreadable.
@@ -118,7 +118,7 @@ pub enum DeviceEvent<'a> {
     Session(&'a SessionChange),
 }
 
-impl Sighting<'_> {
+impl SeenItem<'_> {
     /// Returns the observing account and device, for a delivery or a client's read.
     #[must_use]
     pub const fn observer(&self) -> Option<(u64, u32)> {
@@ -136,7 +136,7 @@ impl<'a> Input<'a> {
     #[must_use]
     pub const fn on_device(&self) -> Option<(Nanos, &'a Device, DeviceEvent<'a>)> {
         match *self {
-            Self::Sighting(&Sighting {
+            Self::Seen(&SeenItem {
                 at,
                 source: Source::Delivery { device, entry, .. },
                 ..

@@ -115,7 +115,7 @@ pub struct Item<'a> {
     pub answered: Option<u64>,
     /// When it was first observed, on a device or in a read. Set only if it was not acknowledged.
     pub first_seen: Option<Nanos>,
-    /// Its position according to the final read, or else a response or sighting.
+    /// Its position according to the final read, or else a response, delivery or earlier read.
     pub position: Option<u64>,
     /// Whether it took effect.
     pub commit_status: CommitStatus,
@@ -200,7 +200,7 @@ impl LogicalOp<'_> {
 }
 
 impl Item<'_> {
-    /// Returns when the item was first known to be committed: its acknowledgement, else its first sighting, else the
+    /// Returns when the item was first known to be committed: its acknowledgement, else its first delivery or read, else the
     /// end of its last attempt.
     #[must_use]
     pub fn known_committed_at(&self) -> Nanos {

@@ -45,7 +45,7 @@ pub(super) struct Route {
 
 /// One operation. `class`, `route`, `first`, `deciding` and `subject` are indexes into [`Operations`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Row {
+pub(super) struct OperationRow {
     id: u64,
     class: u32,
     pub(super) route: u32,
@@ -72,7 +72,7 @@ pub(super) struct Row {
     pub(super) answered: Option<u64>,
 }
 
-impl Row {
+impl OperationRow {
     /// Related values are stored as differences, which are small.
     fn encode(&self) -> [u64; COLUMNS] {
         let after = |later: Nanos, earlier: Nanos| later.0.wrapping_sub(earlier.0);
@@ -311,11 +311,11 @@ impl Operations {
 
     /// Returns the row of the operation that wrote this item.
     #[inline]
-    pub(super) fn write(&self, item: u64) -> Option<Row> {
+    pub(super) fn write(&self, item: u64) -> Option<OperationRow> {
         let mut found = None;
         self.rows
             .for_id(self.writers.get(&item).copied().unwrap_or(item), |columns| {
-                let row = Row::decode(columns);
+                let row = OperationRow::decode(columns);
                 if row.item == Some(item) {
                     found = Some(row);
                 }
@@ -324,7 +324,7 @@ impl Operations {
     }
 
     #[inline]
-    fn sort_key(&self, row: &Row) -> SortKey {
+    fn sort_key(&self, row: &OperationRow) -> SortKey {
         SortKey {
             intended: row.intended,
             id: row.id,
@@ -359,7 +359,7 @@ struct Scan<'a> {
     /// The remaining blocks with their earliest scheduled time, the latest first.
     blocks: Vec<(Nanos, usize)>,
     /// The remaining rows of each decoded block, the latest first.
-    runs: Vec<Vec<Row>>,
+    runs: Vec<Vec<OperationRow>>,
     heads: BinaryHeap<Reverse<Head>>,
 }
 
@@ -379,10 +379,10 @@ struct Head {
 }
 
 impl Iterator for Scan<'_> {
-    type Item = Row;
+    type Item = OperationRow;
 
     #[inline]
-    fn next(&mut self) -> Option<Row> {
+    fn next(&mut self) -> Option<OperationRow> {
         let next_time = |heads: &BinaryHeap<Reverse<Head>>| heads.peek().map(|Reverse(head)| head.key.intended);
         let is_due = |heads: &_, earliest: Nanos| next_time(heads).is_none_or(|next| earliest <= next);
         while let Some((_, block)) = self.blocks.pop_if(|(earliest, _)| is_due(&self.heads, *earliest)) {
@@ -407,7 +407,7 @@ impl Scan<'_> {
         let block = &self.operations.rows.blocks[block];
         let mut rows = Vec::with_capacity(block.len_max());
         block.for_each(|columns| {
-            let row = Row::decode(columns);
+            let row = OperationRow::decode(columns);
             if row.intended >= self.from && self.to.is_none_or(|to| row.intended < to) {
                 rows.push(row);
             }
@@ -425,13 +425,13 @@ impl Scan<'_> {
 
 impl SystemView {
     /// Merges an attempt into its operation. Returns the new row, and the number and end of the previous attempt.
-    pub(super) fn add_attempt(&mut self, event: &Operation) -> (Row, Option<(u32, Nanos)>) {
+    pub(super) fn add_attempt(&mut self, event: &Operation) -> (OperationRow, Option<(u32, Nanos)>) {
         let attempt = self.row_of(event);
         let table = &mut self.operations;
         let (mut before, mut is_id_known) = (None, false);
         table.rows.for_id(event.id, |columns| {
             is_id_known = true;
-            before = before.or(Some(Row::decode(columns)).filter(|it| it.class == attempt.class));
+            before = before.or(Some(OperationRow::decode(columns)).filter(|it| it.class == attempt.class));
         });
         let (mut row, mut previous) = (before.unwrap_or(attempt), None);
         let may_be_taken = |item: &u64| is_id_known || *item != event.id || !table.writers.is_empty();
@@ -531,7 +531,7 @@ impl SystemView {
     }
 
     /// Returns the row of an operation that has only this attempt.
-    fn row_of(&mut self, event: &Operation) -> Row {
+    fn row_of(&mut self, event: &Operation) -> OperationRow {
         let (table, names) = (&mut self.operations, &mut self.names);
         let class = table.classes.iter().position(|it| it.is(event.class));
         let class = narrow(class.unwrap_or_else(|| {
@@ -612,7 +612,7 @@ impl SystemView {
             table.routes.push(route);
             narrow(table.routes.len() - 1)
         });
-        Row {
+        OperationRow {
             id: event.id,
             class,
             route,
@@ -657,7 +657,7 @@ impl SystemView {
     }
 
     #[inline]
-    fn operation_of(&self, row: &Row) -> LogicalOp<'_> {
+    fn operation_of(&self, row: &OperationRow) -> LogicalOp<'_> {
         let table = &self.operations;
         let (first, route) = (&table.labels[row.first as usize].0, &table.routes[row.route as usize]);
         LogicalOp {
@@ -776,7 +776,7 @@ impl SystemView {
     }
 
     #[inline]
-    pub(super) fn item_of(&self, row: &Row) -> Option<Item<'_>> {
+    pub(super) fn item_of(&self, row: &OperationRow) -> Option<Item<'_>> {
         let (table, id) = (&self.operations, row.item?);
         let route = &table.routes[row.route as usize];
         let (first, deciding) = (
@@ -826,7 +826,7 @@ impl SystemView {
 
     /// Adds what the responses left open. A failed item stays failed if it is observed, which is a violation of its own.
     fn complete<'a>(&'a self, item: &mut Item<'a>) {
-        // A sighting in the wrong log does not count.
+        // Being seen in the wrong log does not count.
         let arrivals = self.arrivals_of(item).into_iter().filter(|it| it.log == item.log);
         let read = self.evidence.first_reads.get(&(item.item, item.log.id())).copied();
         let first = arrivals.map(|it| (it.at, it.position)).chain(read).min();

@@ -1,4 +1,4 @@
-//! Puts what devices experience in time order, and holds each sighting back until its write has ended.
+//! Puts what devices experience in time order, and holds back each item that was seen until its write has ended.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -7,7 +7,7 @@ use firedrill_core::{
     history::{HarnessKind, Notification, ReadItem, SessionChange},
 };
 
-use super::{Entry, Input, Sighting, Source, SystemView, deliveries::Added, operations::Row};
+use super::{Entry, Input, SeenItem, Source, SystemView, deliveries::Added, operations::OperationRow};
 
 /// The most inputs that are passed on at once. They fit in the processor's cache.
 pub(super) const BATCH: usize = 64;
@@ -22,9 +22,9 @@ pub(super) enum Waiting {
     Harness(HarnessKind),
 }
 
-/// How long a sighting waits for the next attempt of its write to be recorded.
+/// How long an item that was seen waits for the next attempt of its write to be recorded.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Patience {
+pub(super) struct WaitLimits {
     /// If there has been none.
     pub(super) first: Duration,
     /// After one that was not the last.
@@ -37,7 +37,7 @@ pub(super) struct Queue {
     events: VecDeque<(Nanos, Waiting)>,
     /// How many of them are sorted.
     sorted: usize,
-    /// The items whose sightings were released before their write had ended.
+    /// The items that were passed on as seen before their write had ended.
     pub(super) abandoned: IdSet,
 }
 
@@ -55,13 +55,13 @@ impl Queue {
         self.events.push_back((at, event));
     }
 
-    /// Passes on the events up to `until`. It stops at a sighting whose write may still be open, unless nothing has been
-    /// heard of that write for `patience`.
+    /// Passes on the events up to `until`. It stops at an item whose write may still be open, unless nothing has been
+    /// heard of that write within `wait_limits`.
     pub(super) fn release(
         &mut self,
         system: &SystemView,
         until: Nanos,
-        patience: Patience,
+        wait_limits: WaitLimits,
         each: &mut dyn FnMut(&[Input<'_>]),
     ) {
         if let Some(earliest) = self.events.range(self.sorted..).map(|it| it.0).min() {
@@ -69,10 +69,10 @@ impl Queue {
             let settled = events[..self.sorted].partition_point(|it| it.0 < earliest);
             sort_nearly_sorted(&mut events[settled..], order);
         }
-        let (mut sightings, mut count) = (Vec::new(), BATCH);
+        let (mut seen_items, mut count) = (Vec::new(), BATCH);
         while count == BATCH {
             // The deliveries of one message tend to follow each other.
-            let mut latest: Option<(u64, Option<Row>)> = None;
+            let mut latest: Option<(u64, Option<OperationRow>)> = None;
             count = 0;
             for (at, event) in self.events.iter().take(BATCH).take_while(|it| it.0 <= until) {
                 let (found, log, source, order) = match event {
@@ -103,22 +103,24 @@ impl Queue {
                         .1
                         .as_ref();
                     if !write.is_some_and(|it| it.is_settled) {
-                        if write.map_or(at.plus(patience.first), |it| it.finished.max(*at).plus(patience.retry)) > until
+                        if write.map_or(at.plus(wait_limits.first), |it| {
+                            it.finished.max(*at).plus(wait_limits.retry)
+                        }) > until
                         {
                             break;
                         }
                         self.abandoned.insert(item);
                     }
                 }
-                sightings.push(Sighting {
+                seen_items.push(SeenItem {
                     order,
-                    ..system.sighting(*at, found, log, write, source)
+                    ..system.seen_item(*at, found, log, write, source)
                 });
                 count += 1;
             }
-            let mut seen = sightings.iter();
+            let mut seen = seen_items.iter();
             let inputs = self.events.iter().take(count).filter_map(|(at, event)| match event {
-                Waiting::Arrival(..) | Waiting::Read(..) => seen.next().map(Input::Sighting),
+                Waiting::Arrival(..) | Waiting::Read(..) => seen.next().map(Input::Seen),
                 Waiting::Notification(device, it) => Some(Input::Notification(&system.devices[*device], it)),
                 Waiting::Session(device, change) => Some(Input::Session(*at, &system.devices[*device], change)),
                 Waiting::Harness(kind) => Some(Input::Harness(*kind)),
@@ -126,7 +128,7 @@ impl Queue {
             if count > 0 {
                 each(&Vec::from_iter(inputs));
             }
-            sightings.clear();
+            seen_items.clear();
             self.events.drain(..count);
         }
         self.sorted = self.events.len();
@@ -135,15 +137,15 @@ impl Queue {
 
 impl SystemView {
     #[inline]
-    pub(super) fn sighting<'a>(
+    pub(super) fn seen_item<'a>(
         &'a self,
         at: Nanos,
         found: &ReadItem,
         log: u32,
-        write: Option<&Row>,
+        write: Option<&OperationRow>,
         source: Source<'a>,
-    ) -> Sighting<'a> {
-        Sighting {
+    ) -> SeenItem<'a> {
+        SeenItem {
             at,
             item: found.item,
             write: write.and_then(|row| self.item_of(row)),

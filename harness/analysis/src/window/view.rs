@@ -3,10 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    
     time::Duration,
 };
 
@@ -21,7 +18,7 @@ use firedrill_core::{
 
 use super::{
     Device, HistoryBuilder, Name, NodeHealth, StoredRead, Stream, Totals, audit::Audit, counts::OperationCounts,
-    deliveries::Arrivals, name::Names, node_requests::NodeRequests, operations::Operations, reads::ReadEvidence,
+    deliveries::Arrivals, missed::Missed, name::Names, node_requests::NodeRequests, operations::Operations, reads::ReadEvidence,
 };
 
 /// What is known about a run from its events so far.
@@ -121,19 +118,6 @@ pub struct SystemView {
     pub(super) audit: Audit,
 }
 
-/// Whether something has asked for events that were forgotten. Clones share the flag.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Missed(Arc<AtomicBool>);
-
-impl Missed {
-    #[inline]
-    pub(super) fn set_if(&self, is_missed: bool) {
-        if is_missed {
-            self.0.store(true, Ordering::Relaxed);
-        }
-    }
-}
-
 /// A change of a device's session. The fields are those of [`SessionEvent`](firedrill_core::history::SessionEvent).
 #[derive(Clone, Debug, PartialEq)]
 #[expect(missing_docs, reason = "the event documents the fields")]
@@ -188,7 +172,7 @@ impl History {
 
     /// Returns whether a result needed events that were forgotten, so that the history must be read again.
     pub(crate) fn has_missed_events(&self) -> bool {
-        self.systems.values().any(|it| it.missed.0.load(Ordering::Relaxed))
+        self.systems.values().any(|it| it.missed.is_set())
     }
 
     /// Returns whether the history has a harness event of this kind.

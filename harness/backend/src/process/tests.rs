@@ -198,7 +198,7 @@ async fn tcp_readiness_waits_for_port() {
 #[tokio::test]
 async fn teardown_kills_node_that_ignores_sigterm() {
     let (_dir, backend, mut spec) = with_node("stubborn").await;
-    spec.stop.tear_down_timeout = Duration::from_millis(100);
+    spec.stop.tear_down_timeout = std::time::Duration::from_millis(100);
     let started = backend.start(&spec).await.unwrap();
     let report = backend.tear_down().await.unwrap();
     assert_eq!((report.killed, report.left), (names(&["n1"]), vec![]));

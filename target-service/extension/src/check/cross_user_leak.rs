@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_analysis::{
     checks::{CheckAccumulator, Checker, Monitor, Policy, describe, register_checker},
-    window::{History, Input, Item, Name, Sighting, SystemView},
+    window::{History, Input, Item, Name, SeenItem, SystemView},
 };
 use firedrill_core::base::Nanos;
 
@@ -38,18 +38,18 @@ impl Checker for CrossUserLeak {
         // Only the final read shows who was in a group. Until then: how often each user saw it, and the first time.
         let mut in_groups: BTreeMap<(Name, u64), (u64, Nanos, String)> = BTreeMap::new();
         Some(Monitor::new(move |input, _, system, tally| match input {
-            Input::Sighting(sighting) => {
-                let (Some((user, _)), Some(item)) = (sighting.observer(), &sighting.write) else {
+            Input::Seen(seen_item) => {
+                let (Some((user, _)), Some(item)) = (seen_item.observer(), &seen_item.write) else {
                     return;
                 };
                 if item.group {
                     let seen = in_groups.entry((item.log.clone(), user));
-                    seen.or_insert_with(|| (0, sighting.at, describe_leak(item, sighting, user)))
+                    seen.or_insert_with(|| (0, seen_item.at, describe_leak(item, seen_item, user)))
                         .0 += 1;
                 } else if !item.recipients.is_empty() {
                     tally.add_assertions(1);
                     if !item.recipients.contains(&user) && item.author != user {
-                        tally.violated(sighting.at, || describe_leak(item, sighting, user));
+                        tally.violated(seen_item.at, || describe_leak(item, seen_item, user));
                     }
                 }
             }
@@ -75,8 +75,8 @@ impl Checker for CrossUserLeak {
     }
 }
 
-fn describe_leak(item: &Item<'_>, sighting: &Sighting<'_>, user: u64) -> String {
-    let (message, seen) = (describe::message(item), describe::sighting(sighting));
+fn describe_leak(item: &Item<'_>, seen_item: &SeenItem<'_>, user: u64) -> String {
+    let (message, seen) = (describe::message(item), describe::seen_item(seen_item));
     format!("{message} was {seen}, but user {user} is not a participant")
 }
 

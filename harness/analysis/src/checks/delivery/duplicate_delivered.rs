@@ -22,8 +22,8 @@ impl Checker for DuplicateDelivered {
 
     fn monitor(&self) -> Option<Monitor> {
         Some(Monitor::new(|input, _, system, tally| {
-            let Input::Sighting(sighting) = input else { return };
-            let Source::Delivery { device, entry, earlier } = sighting.source else {
+            let Input::Seen(seen_item) = input else { return };
+            let Source::Delivery { device, entry, earlier } = seen_item.source else {
                 return;
             };
             let Some(item) = entry.item.filter(|_| !entry.repeated_on_wire) else {
@@ -31,13 +31,13 @@ impl Checker for DuplicateDelivered {
             };
             tally.add_assertions(1);
             if let Some(earlier) = earlier {
-                tally.violated(sighting.at, || {
+                tally.violated(seen_item.at, || {
                     format!(
                         "{} was delivered to {} at {} and again at {} (sequence {})",
                         describe::message_by_id(system, item),
                         describe::device(device.user, device.device),
-                        describe::timestamp(earlier.min(sighting.at)),
-                        describe::timestamp(earlier.max(sighting.at)),
+                        describe::timestamp(earlier.min(seen_item.at)),
+                        describe::timestamp(earlier.max(seen_item.at)),
                         entry.sequence
                     )
                 });

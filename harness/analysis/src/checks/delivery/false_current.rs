@@ -13,7 +13,7 @@ use firedrill_core::{
 
 use crate::{
     checks::{CheckAccumulator, Checker, Monitor, delivery::PerDevice, describe},
-    window::{Device, DeviceEvent, History, Input, Sighting, Source, SystemView},
+    window::{Device, DeviceEvent, History, Input, SeenItem, Source, SystemView},
 };
 
 pub(crate) struct FalseCurrent;
@@ -51,8 +51,8 @@ impl Checker for FalseCurrent {
                 DeviceEvent::Entry(entry) => {
                     let furthest = known.furthest.entry(entry.incarnation).or_default();
                     *furthest = entry.sequence.max(*furthest);
-                    if let Input::Sighting(sighting) = input {
-                        note_delivery(&mut devices, system, sighting);
+                    if let Input::Seen(seen_item) = input {
+                        note_delivery(&mut devices, system, seen_item);
                     }
                 }
                 DeviceEvent::Session(SessionChange::Current { sequence, incarnation }) => {
@@ -93,7 +93,7 @@ impl Checker for FalseCurrent {
 }
 
 /// The first device of an account that receives a message leaves the others behind.
-fn note_delivery(devices: &mut PerDevice<Progress>, system: &SystemView, sighting: &Sighting<'_>) {
+fn note_delivery(devices: &mut PerDevice<Progress>, system: &SystemView, seen_item: &SeenItem<'_>) {
     let (
         Source::Delivery {
             device,
@@ -101,7 +101,7 @@ fn note_delivery(devices: &mut PerDevice<Progress>, system: &SystemView, sightin
             earlier: None,
         },
         Some(item),
-    ) = (sighting.source, &sighting.write)
+    ) = (seen_item.source, &seen_item.write)
     else {
         return;
     };
@@ -122,7 +122,7 @@ fn note_delivery(devices: &mut PerDevice<Progress>, system: &SystemView, sightin
     {
         let other = devices.of(other);
         other.missing.insert(item.item);
-        other.behind.push_back((sighting.at, item.item));
+        other.behind.push_back((seen_item.at, item.item));
     }
 }
 

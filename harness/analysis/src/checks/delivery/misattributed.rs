@@ -20,23 +20,23 @@ impl Checker for Misattributed {
 
     fn monitor(&self) -> Option<Monitor> {
         Some(Monitor::new(|input, _, _, tally| {
-            let Input::Sighting(sighting) = input else { return };
-            let Some(sent) = sighting.write.as_ref().filter(|_| *sighting.log != ID_SET) else {
+            let Input::Seen(seen_item) = input else { return };
+            let Some(sent) = seen_item.write.as_ref().filter(|_| *seen_item.log != ID_SET) else {
                 return;
             };
             tally.add_assertions(1);
-            let mismatch = if sent.author != sighting.author {
-                format!("attributed to user {}", sighting.author)
-            } else if sent.log != sighting.log {
-                format!("in {} instead of {}", sighting.log, sent.log)
+            let mismatch = if sent.author != seen_item.author {
+                format!("attributed to user {}", seen_item.author)
+            } else if sent.log != seen_item.log {
+                format!("in {} instead of {}", seen_item.log, sent.log)
             } else {
                 return;
             };
-            tally.violated(sighting.at, || {
+            tally.violated(seen_item.at, || {
                 format!(
                     "{} was {}, {mismatch}",
                     describe::message(sent),
-                    describe::sighting(sighting)
+                    describe::seen_item(seen_item)
                 )
             });
         }))

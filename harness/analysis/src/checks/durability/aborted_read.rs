@@ -18,18 +18,18 @@ impl Checker for AbortedRead {
 
     fn monitor(&self) -> Option<Monitor> {
         Some(Monitor::new(|input, _, _, tally| {
-            let Input::Sighting(sighting) = input else { return };
-            if let Some(item) = sighting
+            let Input::Seen(seen_item) = input else { return };
+            if let Some(item) = seen_item
                 .write
                 .as_ref()
                 .filter(|it| it.commit_status == CommitStatus::Failed)
             {
-                tally.violated(sighting.at, || {
+                tally.violated(seen_item.at, || {
                     format!(
                         "{} failed in all {} attempts, but was {}",
                         describe::message(item),
                         item.attempts,
-                        describe::sighting(sighting)
+                        describe::seen_item(seen_item)
                     )
                 });
             }

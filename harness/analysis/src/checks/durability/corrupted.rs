@@ -20,21 +20,21 @@ impl Checker for Corrupted {
 
     fn monitor(&self) -> Option<Monitor> {
         Some(Monitor::new(|input, _, _, tally| {
-            let Input::Sighting(sighting) = input else { return };
-            if *sighting.log == ID_SET {
+            let Input::Seen(seen_item) = input else { return };
+            if *seen_item.log == ID_SET {
                 return;
             }
             tally.add_assertions(1);
-            if sighting.item.is_none() {
-                tally.violated(sighting.at, || {
-                    format!("an unreadable body was {}", describe::sighting(sighting))
+            if seen_item.item.is_none() {
+                tally.violated(seen_item.at, || {
+                    format!("an unreadable body was {}", describe::seen_item(seen_item))
                 });
-            } else if let Some(sent) = sighting.write.as_ref().filter(|it| it.hash != sighting.hash) {
-                tally.violated(sighting.at, || {
-                    let (message, seen) = (describe::message(sent), describe::sighting(sighting));
+            } else if let Some(sent) = seen_item.write.as_ref().filter(|it| it.hash != seen_item.hash) {
+                tally.violated(seen_item.at, || {
+                    let (message, seen) = (describe::message(sent), describe::seen_item(seen_item));
                     format!(
                         "{message} was {seen} with hash {:016x} instead of {:016x}",
-                        sighting.hash, sent.hash
+                        seen_item.hash, sent.hash
                     )
                 });
             }

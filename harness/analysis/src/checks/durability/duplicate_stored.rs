@@ -8,7 +8,7 @@ use firedrill_core::{
 
 use crate::{
     checks::{CheckAccumulator, Checker, Monitor, Policy, Requirement, describe},
-    window::{History, Input, Name, Sighting, Source, SystemView},
+    window::{History, Input, Name, SeenItem, Source, SystemView},
 };
 
 pub(crate) struct DuplicateStored;
@@ -95,8 +95,8 @@ fn monitor(of_retried: bool) -> Monitor {
                     compare(item.item, event.done, (item.log, first), (item.log, *position), false);
                 }
             }
-            Input::Sighting(
-                found @ &Sighting {
+            Input::Seen(
+                found @ &SeenItem {
                     item: Some(id),
                     source: Source::Read { is_full, is_repeat, .. },
                     ..

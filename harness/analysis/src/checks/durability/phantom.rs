@@ -20,14 +20,14 @@ impl Checker for Phantom {
 
     fn monitor(&self) -> Option<Monitor> {
         Some(Monitor::new(|input, _, _, tally| {
-            let Input::Sighting(sighting) = input else { return };
-            let Some(item) = sighting.item else { return };
+            let Input::Seen(seen_item) = input else { return };
+            let Some(item) = seen_item.item else { return };
             tally.add_assertions(1);
-            if sighting.write.is_none() {
-                tally.violated(sighting.at, || {
+            if seen_item.write.is_none() {
+                tally.violated(seen_item.at, || {
                     format!(
                         "message {item} was {}, but was never sent",
-                        describe::sighting(sighting)
+                        describe::seen_item(seen_item)
                     )
                 });
             }

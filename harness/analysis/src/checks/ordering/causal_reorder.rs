@@ -26,7 +26,7 @@ impl Checker for CausalReorder {
     fn monitor(&self) -> Option<Monitor> {
         let mut users: LookupMap<(usize, u64), Participant> = LookupMap::default();
         Some(Monitor::new(move |input, _, system, tally| {
-            let (Input::Sighting(seen) | Input::Stored(seen)) = input else {
+            let (Input::Seen(seen) | Input::Stored(seen)) = input else {
                 return;
             };
             let (Some(order), Some(item)) = (seen.order.filter(|_| !system.streams.is_empty()), seen.item) else {

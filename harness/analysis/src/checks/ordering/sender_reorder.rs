@@ -27,7 +27,7 @@ impl Checker for SenderReorder {
         // Per order and sender, the most recently sent message seen so far.
         let mut latest: LookupMap<(usize, u64), (Nanos, u64)> = LookupMap::default();
         Some(Monitor::new(move |input, _, system, tally| {
-            let (Input::Sighting(seen) | Input::Stored(seen)) = input else {
+            let (Input::Seen(seen) | Input::Stored(seen)) = input else {
                 return;
             };
             let (Some(order), Some(write)) = (seen.order, &seen.write) else {

@@ -13,7 +13,7 @@ use crate::{
             harness_lag::{CATCH_UP, HarnessLag, STALL_THRESHOLD},
             sample::{IDLE_SPACINGS, Sample},
             sample_index::SampleIndex,
-            thinning::{Run, Totals},
+            thinning::{ThinnedRun, Totals},
         },
     },
     window::Name,
@@ -105,7 +105,7 @@ struct Traffic<'a> {
     samples: Vec<&'a Sample<'a>>,
     spacing: Duration,
     /// Where samples were dropped.
-    runs: &'a [Run],
+    runs: &'a [ThinnedRun],
     /// Indexes of the successful samples and of the others, each sorted by `done` and latency.
     served: Vec<u32>,
     unserved: Vec<u32>,
@@ -216,7 +216,7 @@ impl<'a> Gaps<'a> {
 }
 
 impl<'a> Traffic<'a> {
-    fn new(samples: Vec<&'a Sample<'a>>, spacing: Duration, runs: &'a [Run]) -> Self {
+    fn new(samples: Vec<&'a Sample<'a>>, spacing: Duration, runs: &'a [ThinnedRun]) -> Self {
         let mut order: Vec<u32> = (0..).take(samples.len()).collect();
         sort_nearly_sorted(&mut order, |index| {
             (samples[*index as usize].done, samples[*index as usize].latency())
@@ -268,7 +268,7 @@ impl<'a> Traffic<'a> {
         // Between thinned samples, only an estimate and an upper limit are known.
         let mut thinned = None;
         let mut is_known = |gap: (Nanos, Nanos)| {
-            let Some(run) = Run::around(self.runs, gap, |it| it.wait) else {
+            let Some(run) = ThinnedRun::around(self.runs, gap, |it| it.wait) else {
                 return true;
             };
             let (most, (value, high)) = (run.gap_max(gap, run.wait), thinned.unwrap_or_default());
@@ -310,7 +310,7 @@ impl<'a> Traffic<'a> {
         };
         let beside = [begin.operation.map(|it| it + 1), end.operation].into_iter().flatten();
         let holes: Duration = beside.map(|it| hole(it).unwrap_or(end.at.since(begin.at))).sum();
-        let thinned = Run::overlap(self.runs, (begin.at, end.at));
+        let thinned = ThinnedRun::overlap(self.runs, (begin.at, end.at));
         let below = millis(holes.max(2 * spacing) + end.latency.min(spacing) + late + thinned);
         let above = millis(begin.latency.min(spacing) + late);
         Measurement::interval(millis(end.at.since(begin.at)), below, above)
@@ -333,11 +333,11 @@ impl<'a> Traffic<'a> {
 }
 
 /// Returns whether samples between `a` and `b` may have been dropped.
-fn is_thinned(runs: &[Run], a: &Sample<'_>, b: &Sample<'_>) -> bool {
-    Run::around(runs, (a.intended, b.intended), |_| Duration::ZERO).is_some()
+fn is_thinned(runs: &[ThinnedRun], a: &Sample<'_>, b: &Sample<'_>) -> bool {
+    ThinnedRun::around(runs, (a.intended, b.intended), |_| Duration::ZERO).is_some()
 }
 
-fn median_spacing(samples: &[&Sample<'_>], runs: &[Run]) -> Option<Duration> {
+fn median_spacing(samples: &[&Sample<'_>], runs: &[ThinnedRun]) -> Option<Duration> {
     // Deliveries of one message to several devices share a scheduled time.
     let mut gaps: Vec<Duration> = samples
         .windows(2)

@@ -25,7 +25,7 @@ use crate::{
             row::Row,
             sample::{Sample, count},
             sample_index::SampleIndex,
-            starvation::Series,
+            starvation::SeriesFindings,
             thinning::{Totals, count_between},
         },
     },
@@ -51,7 +51,7 @@ pub(crate) struct RowBuilder<'a> {
     pub(crate) backlog: Option<&'a Backlog>,
     pub(crate) baseline: Option<Baseline>,
     pub(crate) outages: Option<Outages>,
-    pub(crate) series: &'a Series<'a>,
+    pub(crate) series: &'a SeriesFindings<'a>,
     /// The start and length of the short interruptions and stalls that add to the upper limit of the downtime.
     pub(crate) unseen: Vec<(Nanos, Duration)>,
     /// The stalls of the harness that count as a possible outage, in order.
@@ -83,7 +83,7 @@ pub(crate) fn with_onsets(
 pub(crate) fn tolerated(
     samples: &[Sample<'_>],
     baseline: &Baseline,
-    series: &Series<'_>,
+    series: &SeriesFindings<'_>,
     outages: &[Outage],
 ) -> Vec<(Nanos, Duration)> {
     let mut end = 0;

@@ -27,7 +27,7 @@ use crate::{
         row_builder::{RowBuilder, is_dense, is_in_proven_outage, tolerated, with_onsets},
         sample_index::SampleIndex,
         stall::Stalls,
-        starvation::Series,
+        starvation::SeriesFindings,
         thinning::{STRIDE, Thinned, count_between},
     },
     window::{History, SystemView},
@@ -130,7 +130,7 @@ impl Segment {
         let sums = baseline
             .map(|it| PrefixSums::new(&samples, &totals, &it, stable_for, history.load_end()).extending(extends));
         let series = baseline
-            .map(|it| Series::of(&samples, &totals, &it))
+            .map(|it| SeriesFindings::of(&samples, &totals, &it))
             .unwrap_or_default();
         let outages = |success_min| Some(Outages::of(sums.as_ref()?, success_min, &series.outages, &starts));
         let (whole, pieces) = baseline

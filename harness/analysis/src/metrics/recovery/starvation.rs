@@ -162,6 +162,15 @@ struct Shards {
     positions: Vec<u32>,
 }
 
+impl Shards {
+    /// Adds the next sample, which has this `index`.
+    fn add(&mut self, shard: u32, index: usize) {
+        let own = self.indexes.entry(shard).or_default();
+        self.positions.push(u32::try_from(own.len()).unwrap_or(u32::MAX));
+        own.push(index);
+    }
+}
+
 /// An interval in which the operations of one series waited or failed, and none succeeded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Starvation<'a> {
@@ -199,7 +208,7 @@ impl Starvation<'_> {
 
 /// What the series of one class and client group show.
 #[derive(Default)]
-pub(crate) struct Series<'a> {
+pub(crate) struct SeriesFindings<'a> {
     /// Sorted by start.
     starvations: Vec<Starvation<'a>>,
     /// The latest end among the starvations up to each one.
@@ -208,7 +217,7 @@ pub(crate) struct Series<'a> {
     pub(crate) outages: Vec<Outage>,
 }
 
-impl<'a> Series<'a> {
+impl<'a> SeriesFindings<'a> {
     /// Examines `samples`, which must be sorted by `intended`.
     pub(crate) fn of(samples: &'a [Sample<'a>], totals: &Totals<'a>, baseline: &Baseline) -> Self {
         let mut found = Self::default();
@@ -231,9 +240,7 @@ impl<'a> Series<'a> {
         }
         let mut shards = Shards::default();
         for (index, numbers) in series.iter().enumerate() {
-            let shard = shards.indexes.entry(numbers[SHARD_KIND]).or_default();
-            shards.positions.push(u32::try_from(shard.len()).unwrap_or(u32::MAX));
-            shard.push(index);
+            shards.add(numbers[SHARD_KIND], index);
             for place in numbers.iter().filter_map(|number| *places.get(*number as usize)?) {
                 affected[place].1.push(index);
             }
@@ -613,7 +620,7 @@ mod tests {
 
     /// Returns the lower and upper limit of the longest starvation, and the number of outages.
     fn found(samples: &[Sample<'_>]) -> (f64, f64, usize) {
-        let series = Series::of(samples, &Totals::default(), &BASELINE);
+        let series = SeriesFindings::of(samples, &Totals::default(), &BASELINE);
         let longest = series.longest(&episode(1000, None, 20_000));
         let (low, high) = longest.low().zip(longest.high()).unwrap_or_default();
         (low, high, series.outages.len())
@@ -641,7 +648,7 @@ mod tests {
             (0, 5001..9000) => sample.session = 1,
             _ => {}
         });
-        let series = Series::of(&samples, &Totals::default(), &BASELINE);
+        let series = SeriesFindings::of(&samples, &Totals::default(), &BASELINE);
         let ends = series.all().iter().filter(|it| it.is_interruption && it.to == at(9000));
         let earliest = ends.filter_map(|it| it.end_since(at(0)).low()).reduce(f64::min);
         assert!(earliest > Some(8900.0), "{earliest:?}");
@@ -660,7 +667,7 @@ mod tests {
             from_bound: 0,
             to_bound: 0,
         };
-        let series = Series::of(&samples, &Totals::default(), &BASELINE);
+        let series = SeriesFindings::of(&samples, &Totals::default(), &BASELINE);
         let tolerated = crate::metrics::recovery::row_builder::tolerated(&samples, &BASELINE, &series, &[outage]);
         assert_eq!(tolerated, [(at(5000), Duration::from_millis(100))]);
     }
@@ -710,9 +717,10 @@ mod tests {
         let samples = traffic(100, |_, sample| {
             sample.ok = !rng.borrow_mut().next_u32().is_multiple_of(12)
         });
-        let shards = Shards::from([(0, (0..samples.len()).collect())]);
+        let mut shards = Shards::default();
+(0..samples.len()).for_each(|index| shards.add(0, index));
         let (all, series) = number_series(&samples);
-        let flags = Flags::new(&samples, (&series, all.len()), &shards, |s| !s.ok);
+        let flags = Flags::new(&samples, (&series, all.len()), &shards, samples.iter().map(|s| !s.ok).collect());
         assert!(!flags.is_persistent.as_flattened().contains(&true));
     }
 

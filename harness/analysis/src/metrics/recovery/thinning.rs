@@ -8,7 +8,7 @@
 //! - at those times, the previous and the next one of each of its series, so that distant ones do not look consecutive;
 //! - both ends of each pause on a shard, each session's slowest between two edges, and one every [`STRIDE`].
 //!
-//! All dropped samples are good. [`Sample::dropped`] counts them, and a [`Run`] bounds the gaps among them.
+//! All dropped samples are good. [`Sample::dropped`] counts them, and a [`ThinnedRun`] bounds the gaps among them.
 
 use std::{
     cmp::Reverse,
@@ -43,7 +43,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// Consecutive successes on one shard, of which all but the first and the last may have been dropped.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Run {
+pub(crate) struct ThinnedRun {
     from: Nanos,
     to: Nanos,
     /// The longest time from one scheduled time until the next operation was sent.
@@ -54,7 +54,7 @@ pub(crate) struct Run {
     pub(crate) gap: Duration,
 }
 
-impl Run {
+impl ThinnedRun {
     /// Returns the one of the sorted `runs` that contains the middle of `from..to`, or ends at most `tail` before it.
     pub(crate) fn around(runs: &[Self], (from, to): (Nanos, Nanos), tail: fn(&Self) -> Duration) -> Option<&Self> {
         let middle = Nanos(from.0.midpoint(to.0));
@@ -83,7 +83,7 @@ pub(crate) struct ShardTotals<N> {
     pub(crate) name: N,
     /// The number of distinct scheduled times.
     pub(crate) operations: usize,
-    pub(crate) runs: Vec<Run>,
+    pub(crate) runs: Vec<ThinnedRun>,
 }
 
 /// What is known about the samples before thinning.
@@ -106,7 +106,7 @@ impl<'a> Totals<'a> {
     /// Returns the longest time without a send on the `relevant` shards between two that were kept.
     pub(crate) fn send_gap(&self, gap: (Nanos, Nanos), relevant: impl Fn(&Name) -> bool) -> Duration {
         let shards = self.shards.iter().filter(|it| relevant(it.name));
-        let runs = shards.filter_map(|it| Run::around(&it.runs, gap, |run| run.spacing));
+        let runs = shards.filter_map(|it| ThinnedRun::around(&it.runs, gap, |run| run.spacing));
         let limits = runs.map(|run| run.gap_max(gap, run.spacing));
         limits.fold(gap.1.since(gap.0), Duration::min)
     }
@@ -179,7 +179,7 @@ struct Shard {
     wanted: Nanos,
     /// Samples are kept until either the operations or the samples reach these numbers.
     margin_end: (usize, usize),
-    open: Option<Run>,
+    open: Option<ThinnedRun>,
     /// The latest success among the samples that have left `recent`.
     served: Nanos,
 }
@@ -238,7 +238,10 @@ impl Shard {
         self.passed.1 += usize::from(previous != Some(sample.intended));
         let (from, is_kept) = (previous.unwrap_or(sample.intended), is_kept || is_needed);
         if !is_kept || self.open.is_some() {
-            let run = self.open.get_or_insert_with(|| Run { from, ..Run::default() });
+            let run = self.open.get_or_insert_with(|| ThinnedRun {
+                from,
+                ..ThinnedRun::default()
+            });
             run.to = sample.intended;
 
             run.spacing = run.spacing.max(sample.intended.since(from) + sample.lag);

@@ -16,7 +16,7 @@ use firedrill_core::{
     history::{FaultOutcome, FaultScope, FaultWindow, Observed, SessionsSetUp},
 };
 
-use super::work::{Login, NEVER, Run, Work, requested_at};
+use super::work::{CheckedSystem, Login, NEVER, Work, requested_at};
 use crate::window::{History, Item, SystemView};
 
 /// A node that reported leadership this recently before a fault may still have been the leader.
@@ -76,7 +76,7 @@ pub(super) struct Affected<'a> {
 
 impl<'a> Affected<'a> {
     /// Returns what is affected in the episodes that begin at `starts`.
-    pub(super) fn by_episode(run: Run<'a>, starts: &[Nanos]) -> Vec<Self> {
+    pub(super) fn by_episode(run: CheckedSystem<'a>, starts: &[Nanos]) -> Vec<Self> {
         let history = run.history;
         let first_effect = history.faults.iter().filter_map(|fault| fault.effective).min();
         let episode = |(index, &start): (usize, &Nanos)| {
@@ -136,7 +136,10 @@ fn knows_whose_deliveries_a_node_serves(system: &SystemView) -> bool {
 }
 
 /// Returns the shards and clients affected by the faults that are active at any time during `period`.
-pub(super) fn affected<'a>(Run { history, system, log }: Run<'a>, period: Range<Nanos>) -> Affected<'a> {
+pub(super) fn affected<'a>(
+    CheckedSystem { history, system, log }: CheckedSystem<'a>,
+    period: Range<Nanos>,
+) -> Affected<'a> {
     let (mut affected, mut node_faults, mut client_faults) = (Affected::default(), Vec::new(), Vec::new());
     let is_active = |it: &&FaultWindow| requested_at(it) < period.end && it.ended().unwrap_or(NEVER) >= period.start;
     let faults = history.faults_of(&system.name).filter(is_active);

@@ -13,7 +13,7 @@ use firedrill_core::{
 
 use super::{
     affected::affected,
-    work::{NEVER, Run, Work, requested_at},
+    work::{CheckedSystem, NEVER, Work, requested_at},
 };
 use crate::window::History;
 
@@ -30,8 +30,8 @@ pub(super) struct Episodes {
 }
 
 impl Episodes {
-    pub(super) fn find(run: Run<'_>, steady: Nanos) -> Self {
-        let Run { history, system, .. } = run;
+    pub(super) fn find(run: CheckedSystem<'_>, steady: Nanos) -> Self {
+        let CheckedSystem { history, system, .. } = run;
         let mut faults = Vec::from_iter(history.faults.iter().filter(|it| it.outcome != FaultOutcome::Skipped));
         faults.retain(|it| requested_at(it) < history.load_end());
         faults.sort_by_key(|it| requested_at(it));
@@ -104,8 +104,8 @@ impl Episodes {
 }
 
 /// For each fault that ends while others are active, returns when the bystanders of those others were served again.
-fn after_overlaps(run: Run<'_>, faults: &[&FaultWindow], usual_loss_percent: impl Fn() -> u64) -> Vec<Nanos> {
-    let Run { history, system, .. } = run;
+fn after_overlaps(run: CheckedSystem<'_>, faults: &[&FaultWindow], usual_loss_percent: impl Fn() -> u64) -> Vec<Nanos> {
+    let CheckedSystem { history, system, .. } = run;
 
     let calm_after = |(fault, period): (&FaultWindow, Range<Nanos>)| {
         let after_end = period.start.plus(Duration::from_nanos(1))..period.end;
@@ -133,8 +133,8 @@ fn outlasted<'a>(history: &History, faults: &[&'a FaultWindow]) -> Vec<(&'a Faul
 
 /// Returns how much a system that loses at random may lose in a calm period: twice its share during the `baseline`, plus the
 /// tolerance. Returns 0 for a system that neither lost anything then nor may lose messages.
-fn usual_loss_percent(run: Run<'_>, baseline: Range<Nanos>) -> u64 {
-    let Run { history, system, .. } = run;
+fn usual_loss_percent(run: CheckedSystem<'_>, baseline: Range<Nanos>) -> u64 {
+    let CheckedSystem { history, system, .. } = run;
     let (mut all, mut lost) = ([0_u64; 2], [0_u64; 2]);
     let end = baseline.end;
     for work in run.work(baseline, !system.sessions.is_empty()) {

@@ -20,7 +20,7 @@ use self::{
     affected::{Affected, holds_replicas},
     episodes::Episodes,
     losses::{Counts, Excess, Losses, Standard},
-    work::{IN_FLIGHT, NEVER, Run, Traffic, WorkLog, requested_at},
+    work::{CheckedSystem, IN_FLIGHT, NEVER, Traffic, WorkLog, requested_at},
 };
 use crate::{
     checks::{CheckAccumulator, Checker, Monitor, Policy, describe},
@@ -58,7 +58,7 @@ impl Checker for BlastRadius {
                 }
                 log.logins.sort_unstable();
                 Self::conclude(
-                    Run {
+                    CheckedSystem {
                         history,
                         system,
                         log: &log,
@@ -72,8 +72,8 @@ impl Checker for BlastRadius {
 }
 
 impl BlastRadius {
-    fn conclude(run: Run<'_>, tally: &mut CheckAccumulator) {
-        let Run { history, system, .. } = run;
+    fn conclude(run: CheckedSystem<'_>, tally: &mut CheckAccumulator) {
+        let CheckedSystem { history, system, .. } = run;
         let has_fault = history.faults.iter().any(|fault| fault.effective.is_some());
         let Some(steady) = history.phases.start(Phase::Steady).filter(|_| has_fault) else {
             tally.if_not_exercised("no fault took effect after the steady state was reached");
@@ -111,8 +111,8 @@ impl BlastRadius {
 
 /// Returns the number of comparisons with the baseline, and those in which bystanders lost too much. The traffic is `None`
 /// for the sum of all traffic that is too sparse to be judged alone.
-fn judge<'a>(run: Run<'a>, episodes: &[Affected<'a>]) -> (u64, Vec<(Option<Traffic<'a>>, Excess)>) {
-    let Run { history, system, .. } = run;
+fn judge<'a>(run: CheckedSystem<'a>, episodes: &[Affected<'a>]) -> (u64, Vec<(Option<Traffic<'a>>, Excess)>) {
+    let CheckedSystem { history, system, .. } = run;
     if episodes.iter().all(Affected::has_no_bystanders) {
         return (0, Vec::new());
     }

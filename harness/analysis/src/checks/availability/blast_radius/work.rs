@@ -260,13 +260,13 @@ impl WorkLog {
 
 /// What the check judges: one system of a finished history, and the work of its users.
 #[derive(Clone, Copy)]
-pub(super) struct Run<'a> {
+pub(super) struct CheckedSystem<'a> {
     pub(super) history: &'a History,
     pub(super) system: &'a SystemView,
     pub(super) log: &'a WorkLog,
 }
 
-impl<'a> Run<'a> {
+impl<'a> CheckedSystem<'a> {
     /// Returns the users' operations that were scheduled during `load`, and then their deliveries.
     pub(super) fn work(self, load: Range<Nanos>, with_deliveries: bool) -> impl Iterator<Item = Work<'a>> {
         let system = self.system;
@@ -359,7 +359,7 @@ mod tests {
             }
         });
         assert!(log.operations.during(Nanos(0)..NEVER).count() < 100);
-        let run = Run {
+        let run = CheckedSystem {
             history: &history,
             system: &history.systems["main"],
             log: &log,
