@@ -93,6 +93,12 @@ impl Analyzer {
         Self::with_window(header, HistoryBuilder::new)
     }
 
+    /// Makes the analysis call `pause` about every millisecond while it works through many operations. A run uses that to leave
+    /// the processor to its nodes.
+    pub fn pause_with(&mut self, pause: fn()) {
+        self.builder.set_pause(Some(pause));
+    }
+
     /// Like [`Analyzer::new`], for a run in progress. Its caller must take a [`Analyzer::snapshot`] regularly.
     #[must_use]
     pub fn live(header: Header) -> Self {

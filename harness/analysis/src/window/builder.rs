@@ -184,6 +184,15 @@ impl HistoryBuilder {
         builder
     }
 
+    /// Sets a function that is called about every millisecond while many operations of a planned system are passed on. It is not
+    /// called after the last event.
+    pub(crate) fn set_pause(&mut self, pause: Option<fn()>) {
+        self.history
+            .systems
+            .values_mut()
+            .for_each(|it| it.operations.pause = pause);
+    }
+
     /// Builds a finished history from events in any order.
     pub fn fold(header: Header, mut events: Vec<Event>, observer: &mut Observer<'_>) -> History {
         events.sort_by_key(Event::at);
@@ -704,6 +713,7 @@ impl HistoryBuilder {
 
     /// Passes on the remaining events, then the final reads, and returns the finished history.
     pub fn finish(mut self, observer: &mut Observer<'_>) -> History {
+        self.set_pause(None);
         self.derive_timeline();
         self.sort_lists();
         for system in self.history.systems.values_mut() {

@@ -3,7 +3,10 @@
 //! For example, a checker asks for a write that only the digest still stands for. It gets no answer, and the flag is set. The second
 //! pass then forgets nothing.
 
-use std::sync::{Arc, atomic::{AtomicBool, Ordering}};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 /// Whether something has asked for events that were forgotten. Clones share the flag.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +20,7 @@ impl Missed {
         }
     }
 
-    pub(super) fn is_set(&self) -> bool { self.0.load(Ordering::Relaxed) }
+    pub(super) fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
 }
-

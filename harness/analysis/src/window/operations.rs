@@ -21,6 +21,8 @@ use super::{
 /// Stands for all scheduled times.
 pub(super) const ALWAYS: Range<Nanos> = Nanos(0)..Nanos(u64::MAX);
 const COLUMNS: usize = 18;
+/// A scan pauses after this many blocks, which take about a millisecond to analyze.
+const BLOCKS_PER_PAUSE: usize = 6;
 const OUTCOMES: [Outcome; 4] = [Outcome::Ok, Outcome::Failed, Outcome::Unknown, Outcome::Shed];
 
 /// Returns the time from the start of the run to the end of the steady phase. It is empty if the run has no steady phase.
@@ -249,6 +251,8 @@ pub(super) struct Operations {
     /// Whether the item with the lowest id is addressed to a driver's consumer.
     pub(super) is_consumed: bool,
     pub(super) digest: WriteDigest,
+    /// See [`HistoryBuilder::set_pause`](super::HistoryBuilder::set_pause).
+    pub(super) pause: Option<fn()>,
 }
 
 impl Operations {
@@ -419,6 +423,13 @@ impl Scan<'_> {
                 run: self.runs.len(),
             }));
             self.runs.push(rows);
+            if let Some(pause) = self
+                .operations
+                .pause
+                .filter(|_| self.runs.len().is_multiple_of(BLOCKS_PER_PAUSE))
+            {
+                pause();
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use firedrill_core::{
     history::{Custom, CustomChange, LateAck, ReadBack},
 };
 
-use super::{Name, SystemView, table::Packed, missed::Missed};
+use super::{Name, SystemView, missed::Missed, table::Packed};
 
 /// The number of entries that are packed together.
 const CHUNK: usize = 1024;

@@ -3,7 +3,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    
     time::Duration,
 };
 
@@ -18,7 +17,8 @@ use firedrill_core::{
 
 use super::{
     Device, HistoryBuilder, Name, NodeHealth, StoredRead, Stream, Totals, audit::Audit, counts::OperationCounts,
-    deliveries::Arrivals, missed::Missed, name::Names, node_requests::NodeRequests, operations::Operations, reads::ReadEvidence,
+    deliveries::Arrivals, missed::Missed, name::Names, node_requests::NodeRequests, operations::Operations,
+    reads::ReadEvidence,
 };
 
 /// What is known about a run from its events so far.

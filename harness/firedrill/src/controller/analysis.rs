@@ -34,6 +34,9 @@ const QUERY_PAUSE_MIN: Duration = Duration::from_millis(500);
 /// simulation from repeating.
 const QUERY_PAUSE_PER_ROW: Duration = Duration::from_micros(3);
 
+/// The pause after each millisecond of a long computation.
+const WORK_PAUSE: Duration = Duration::from_micros(700);
+
 /// Why the analysis has no answer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum AnalysisError {
@@ -90,9 +93,13 @@ impl LiveAnalysis {
     /// Follows the recorder from its first event, which it must still hold: on a thread of its own, or in a simulation
     /// as one of its tasks.
     pub(super) fn start(&self, header: Header, clock: RunClock) -> io::Result<()> {
+        let mut analyzer = Analyzer::live(header);
+        if !clock.is_virtual() {
+            analyzer.pause_with(leave_processor_to_nodes);
+        }
         *lock(&self.0.follower) = Some(Follower {
             events: self.0.recorder.subscribe(0),
-            analyzer: Analyzer::live(header),
+            analyzer,
             clock,
         });
         let shared = Arc::downgrade(&self.0);
@@ -230,6 +237,13 @@ impl RecoveryQuery {
         self.next = self.clock.now().plus(query_pause(size));
         Ok(rows)
     }
+}
+
+/// Sleeps briefly. While the analysis keeps one processor busy, the kernel leaves a node waiting behind the real-time load generator
+/// on another, whatever the priority of the analysis. At a high rate, that looks like an outage.
+fn leave_processor_to_nodes() {
+    let clock = RunClock::start();
+    clock.block_until(clock.now().plus(WORK_PAUSE));
 }
 
 fn query_pause(rows: usize) -> Duration {

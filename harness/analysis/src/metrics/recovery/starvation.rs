@@ -718,9 +718,14 @@ mod tests {
             sample.ok = !rng.borrow_mut().next_u32().is_multiple_of(12)
         });
         let mut shards = Shards::default();
-(0..samples.len()).for_each(|index| shards.add(0, index));
+        (0..samples.len()).for_each(|index| shards.add(0, index));
         let (all, series) = number_series(&samples);
-        let flags = Flags::new(&samples, (&series, all.len()), &shards, samples.iter().map(|s| !s.ok).collect());
+        let flags = Flags::new(
+            &samples,
+            (&series, all.len()),
+            &shards,
+            samples.iter().map(|s| !s.ok).collect(),
+        );
         assert!(!flags.is_persistent.as_flattened().contains(&true));
     }
 
