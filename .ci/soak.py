@@ -57,7 +57,7 @@ def main(binary, out, preset, minutes="120"):
                 # The run is starting or ending.
                 continue
             if time.monotonic() - began >= rows * ROW_S:
-                print(f"| {rows * ROW_S // 60} |", *(f"{median(column):.0f} |" for column in zip(*samples)), flush=True)
+                print(f"| {rows * ROW_S // 60} |", *(f"{round(median(column), 1):g} |" for column in zip(*samples)), flush=True)
                 rows, samples = rows + 1, []
     sys.exit(run.returncode)
 
