@@ -55,7 +55,11 @@ pub struct Nodes {
 impl Nodes {
     /// Polls all nodes concurrently. Nodes that do not answer are omitted.
     pub async fn observe(&self) -> Observations {
-        let mut requests = self.spawn_status_requests();
+        self.observe_except(&[]).await
+    }
+
+    pub(crate) async fn observe_except(&self, skipped: &[NodeName]) -> Observations {
+        let mut requests = self.spawn_status_requests(skipped);
         let mut observed = Observations::new();
         while let Some(answer) = requests.join_next().await {
             if let Ok((name, Some(status))) = answer {
@@ -65,10 +69,16 @@ impl Nodes {
         observed
     }
 
-    /// Spawns a status request for every node.
-    pub(crate) fn spawn_status_requests(&self) -> JoinSet<(NodeName, Option<NodeStatus>)> {
+    /// Spawns a status request for every node but the `skipped` ones.
+    pub(crate) fn spawn_status_requests(&self, skipped: &[NodeName]) -> JoinSet<(NodeName, Option<NodeStatus>)> {
         let mut requests = JoinSet::new();
-        for node in &self.system.topology().nodes {
+        for node in self
+            .system
+            .topology()
+            .nodes
+            .iter()
+            .filter(|it| !skipped.contains(&it.name))
+        {
             let (system, name) = (Arc::clone(&self.system), node.name.clone());
             requests.spawn(async move {
                 let status = system.observe(&name).await;

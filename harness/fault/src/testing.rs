@@ -79,7 +79,9 @@ impl Backend for FakeBackend {
         let now = self.clock.now();
         let mut running = self.running.lock().unwrap();
         let ended = nodes.iter().map(|node| {
-            running.remove(node);
+            if !matches!(signal, NodeSignal::Stop | NodeSignal::Cont) {
+                running.remove(node);
+            }
             SignalEvidence::new(node, now, now, format!("{node} has exited"))
         });
         Ok(ended.collect())

@@ -145,9 +145,9 @@ impl WorkloadControl {
                 control.requested_factor.send_replace(product(&factors, clock.now()));
             }
         });
-        let (since, took) = self.confirm_factor(clock, |pace| !same(pace, before)).await?;
+        let (_, took) = self.confirm_factor(clock, |pace| !same(pace, before)).await?;
         Ok((
-            since,
+            inserted.since,
             format!(
                 "the load is ramping to {factor} times its rate over {over:?}: {CONFIRM_OPERATIONS} operations \
                  were dispatched within {took:?}"

@@ -359,7 +359,7 @@ impl Backend for SimBackend {
         let mut report = TearDownReport::default();
         for node in nodes {
             let name = node.spec.name.clone();
-            if node.exit(node.spec.stop.timeout).await.is_some() {
+            if node.exit(node.spec.stop.tear_down_timeout).await.is_some() {
                 report.stopped.push(name);
             } else {
                 node.send(NodeSignal::Kill);

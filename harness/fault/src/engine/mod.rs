@@ -19,7 +19,8 @@ use firedrill_backend::{
 };
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock},
-    history::{FaultChange, FaultEffects, FaultEvent, Recorder},
+    history::{FaultChange, FaultEffects, FaultEvent, Recorder, Unreachable},
+    target::NodeName,
 };
 use firedrill_system::System;
 use firedrill_workload::{WorkloadControl, WorkloadStats};
@@ -27,7 +28,7 @@ use status_snapshot::{REFRESH_LEAD, StatusSnapshot};
 
 use crate::{
     footprint::Footprint,
-    injector::{FaultContext, ResolvedFault, Shared},
+    injector::{FaultContext, ResolvedFault, Shared, Stage},
     links::{LinkRules, Network},
     nodes::Nodes,
     registry::FaultSpec,
@@ -191,8 +192,23 @@ impl Engine {
     /// # Errors
     /// Same as [`Engine::inject`].
     pub async fn arm(&self, id: &str, spec: &FaultSpec) -> Result<ArmedFault, FaultError> {
-        let snapshot = self.shared.nodes.snapshot().await;
+        let snapshot = self.shared.nodes.snapshot(&self.frozen_nodes()).await;
         self.arm_with(id, spec, snapshot).await
+    }
+
+    /// Returns the nodes that an active fault has frozen.
+    fn frozen_nodes(&self) -> Vec<NodeName> {
+        let active = self.shared.active();
+        let applied = active.values().filter(|it| {
+            it.stage
+                .try_lock()
+                .is_ok_and(|stage| matches!(*stage, Stage::Applied(_)))
+        });
+        let unreachable = applied.flat_map(|it| &it.footprint.unreachable);
+        unreachable
+            .filter(|(_, why)| *why == Unreachable::Frozen)
+            .map(|(node, _)| node.clone())
+            .collect()
     }
 
     /// Resolves a fault against `snapshot` and writes it to the journal.

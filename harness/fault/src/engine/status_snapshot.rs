@@ -7,7 +7,10 @@
 
 use std::time::Duration;
 
-use firedrill_core::{base::Nanos, target::Observations};
+use firedrill_core::{
+    base::Nanos,
+    target::{NodeName, Observations},
+};
 
 use crate::nodes::Nodes;
 
@@ -32,11 +35,12 @@ impl StatusSnapshot {
 }
 
 impl Nodes {
-    /// Polls all nodes concurrently and waits until each request has succeeded or failed.
-    pub(crate) async fn snapshot(&self) -> StatusSnapshot {
+    /// Polls all nodes concurrently and waits until each request has succeeded or failed. It does not wait for the `frozen` nodes,
+    /// whose timeout would make the fault late.
+    pub(crate) async fn snapshot(&self, frozen: &[NodeName]) -> StatusSnapshot {
         let requested_at = self.clock.now();
         StatusSnapshot {
-            statuses: self.observe().await,
+            statuses: self.observe_except(frozen).await,
             requested_at,
         }
     }
@@ -44,7 +48,7 @@ impl Nodes {
     /// Polls all nodes again until `deadline`. A node whose request is still pending keeps its status from `earlier`.
     pub(crate) async fn refresh_snapshot(&self, earlier: &StatusSnapshot, deadline: Nanos) -> StatusSnapshot {
         let requested_at = self.clock.now();
-        let mut requests = self.spawn_status_requests();
+        let mut requests = self.spawn_status_requests(&[]);
         let mut snapshot = earlier.clone();
         let mut unanswered = 0;
         loop {

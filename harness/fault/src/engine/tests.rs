@@ -86,6 +86,19 @@ async fn targets_are_resolved_again_at_injection_time() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn fault_does_not_wait_for_the_status_of_frozen_nodes() {
+    let (rig, _) = led_by_n2(Some(Duration::from_millis(300)));
+    rig.install("freeze: all").await;
+    let at = rig.engine.shared.nodes.clock.now().plus(Duration::from_millis(100));
+    let killed = rig
+        .engine
+        .inject_at("2", &spec("kill: { node: n1 }"), at)
+        .await
+        .unwrap();
+    assert_eq!(killed.effective, Some(at));
+}
+
+#[tokio::test(start_paused = true)]
 async fn fault_whose_target_is_gone_at_injection_time_is_skipped() {
     let (rig, skipped) = kill_after_election("", None).await;
     let expected = "no node currently reports that it leads";

@@ -24,6 +24,7 @@ mod cluster;
 mod deployment;
 mod error;
 mod handle;
+mod late_faults;
 mod lifecycle;
 mod live;
 mod load_share;

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use super::{
     deployment::Deployment,
     error::Halt,
+    late_faults::{Delay, StepTimes},
     run::{Run, TICK, stopped},
 };
 use crate::{
@@ -25,13 +26,6 @@ use crate::{
 
 /// Lead time for preparing a step, so that its targets are resolved and its undo record is on disk when it is due.
 const ARM_LEAD_TIME: Duration = Duration::from_millis(100);
-
-/// A fault that takes effect this much later than planned, or by a tenth of its duration, delays the rest of the timeline.
-const DELAY_MAX: Duration = Duration::from_millis(100);
-/// A delay below this is within the resolution of the timers.
-const DELAY_MIN: Duration = Duration::from_millis(20);
-/// Steps that are planned closer together than this may take effect in any order.
-const SIMULTANEOUS: Duration = Duration::from_millis(250);
 
 /// Executes the steps of one run.
 pub(super) struct StepRunner<'a> {
@@ -46,8 +40,10 @@ pub(super) struct StepRunner<'a> {
     last: Option<String>,
     /// Scheduled heals: maps the time and fault ID to the index of the deployment.
     heals: BTreeMap<(Nanos, String), usize>,
-    /// The injections in progress, by fault ID.
-    injecting: BTreeMap<String, Injecting>,
+    /// The steps that have begun. The heal of a fault that took effect late has been moved.
+    begun: Vec<StepTimes>,
+    /// Whether the previous step waited for an event.
+    follows_event: bool,
     tasks: JoinSet<TaskResult>,
     /// Since when the next step has been waiting for replicas.
     waiting_since: Option<Nanos>,
@@ -59,21 +55,12 @@ pub(super) struct StepRunner<'a> {
     baseline: &'a [steady::SystemProgress],
 }
 
-/// An injection that is not confirmed yet.
-struct Injecting {
-    deployment: usize,
-    /// When it should take effect, and the start of the timeline according to which it should.
-    planned: Nanos,
-    began: Nanos,
-    heal_after: Option<Duration>,
-    /// The first step or heal that was planned clearly later and has begun: its planned time and its description.
-    followed_by: Option<(Nanos, String)>,
-}
-
 /// The result of an injection or heal task.
 enum TaskResult {
     Injected {
-        id: String,
+        /// The step's index in `begun`.
+        index: usize,
+        deployment: usize,
         result: Result<Injection, FaultError>,
     },
     Healed {
@@ -96,7 +83,8 @@ impl<'a> StepRunner<'a> {
             outcome_known_at: Some(began),
             last: None,
             heals: BTreeMap::new(),
-            injecting: BTreeMap::new(),
+            begun: Vec::new(),
+            follows_event: false,
             tasks: JoinSet::new(),
             waiting_since: None,
             triggered_at: None,
@@ -244,12 +232,63 @@ impl<'a> StepRunner<'a> {
         false
     }
 
+    /// Returns when a step should start, unless it waits for an event.
+    fn planned_start(&self, step: &StepPlan) -> Option<Nanos> {
+        match step.at {
+            Start::At { ms } => Some(self.began.plus(Duration::from_millis(ms))),
+            Start::When { .. } => None,
+        }
+    }
+
+    /// Moves the steps that have not begun.
+    fn postpone(&mut self, by: Duration) {
+        self.began = self.began.plus(by);
+        self.run.channels.steps_end = self.run.channels.steps_end.map(|it| it.plus(by));
+    }
+
+    /// Moves the heal of a fault whose real `start` was late. Otherwise the system would be judged by a shorter outage than the
+    /// scenario asks for.
+    fn allow_for_delay(&mut self, index: usize, start: Nanos) {
+        let own = &self.begun[index];
+        let delay = start.since(own.start);
+        let pending = self
+            .pending
+            .iter()
+            .filter_map(|it| Some(times_of(it, self.planned_start(it)?)));
+        let late = format!(
+            "step {} took effect {} ms later than planned",
+            own.id,
+            delay.as_millis()
+        );
+        match own.judge(delay, &self.begun, &Vec::from_iter(pending)) {
+            Delay::Negligible => return,
+            Delay::MovesLaterSteps => {
+                self.postpone(delay);
+                self.run.note(
+                    HarnessKind::Note,
+                    late + ", so its heal and the later steps wait that much longer",
+                );
+            }
+            Delay::MovesOnlyItsHeal => self
+                .run
+                .note(HarnessKind::Note, late + ", so its heal waits that much longer"),
+            Delay::Disturbs(other) => self.run.note(
+                HarnessKind::NotTriggered,
+                format!("{late}, which changed how it overlaps with {other}; leave more time between the two"),
+            ),
+        }
+        let own = &mut self.begun[index];
+        own.heal = own.heal.map(|it| it.plus(delay));
+    }
+
     fn begin(&mut self, step: StepPlan) -> Result<(), Halt> {
         let now = self.run.clock.now();
-        let planned = match step.at {
-            Start::At { ms } => self.began.plus(Duration::from_millis(ms)),
-            Start::When { .. } => now,
-        };
+        let follows_event = std::mem::replace(&mut self.follows_event, matches!(step.at, Start::When { .. }));
+        // The wait for an event may have made this step overdue. The steps from here on then keep their distances.
+        if let Some(planned) = self.planned_start(&step).filter(|_| follows_event) {
+            self.postpone(now.since(planned));
+        }
+        let planned = self.planned_start(&step).unwrap_or(now);
         self.before = (now, self.run.terms());
         (self.outcome_known_at, self.last) = (None, Some(step.id.clone()));
         let deployment = self
@@ -264,18 +303,15 @@ impl<'a> StepRunner<'a> {
                 ))
             })?;
         let engine = self.run.deployments[deployment].engine.clone();
-        self.note_successor(planned, || format!("step {}", step.id));
-        let injecting = Injecting {
-            deployment,
-            planned,
-            began: self.began,
-            heal_after: step.heal_after_ms.map(Duration::from_millis),
-            followed_by: None,
-        };
-        self.injecting.insert(step.id.clone(), injecting);
+        let index = self.begun.len();
+        self.begun.push(times_of(&step, planned));
         self.tasks.spawn(boxed(async move {
             let result = engine.inject_at(&step.id, &step.fault, planned).await;
-            TaskResult::Injected { id: step.id, result }
+            TaskResult::Injected {
+                index,
+                deployment,
+                result,
+            }
         }));
         Ok(())
     }
@@ -286,8 +322,7 @@ impl<'a> StepRunner<'a> {
             if entry.key().0 > now {
                 break;
             }
-            let ((planned, id), deployment) = entry.remove_entry();
-            self.note_successor(planned, || format!("the heal of {id}"));
+            let ((_, id), deployment) = entry.remove_entry();
             let engine = self.run.deployments[deployment].engine.clone();
             self.tasks.spawn(boxed(async move {
                 let result = engine.heal(&id).await;
@@ -296,67 +331,25 @@ impl<'a> StepRunner<'a> {
         }
     }
 
-    /// Tells the injections in progress that a step or a heal is due at the time `planned`.
-    fn note_successor(&mut self, planned: Nanos, describe: impl Fn() -> String) {
-        for earlier in self
-            .injecting
-            .values_mut()
-            .filter(|it| planned.since(it.planned) >= SIMULTANEOUS)
-        {
-            earlier.followed_by.get_or_insert_with(|| (planned, describe()));
-        }
-    }
-
-    /// Returns the time from which the duration of the fault `id` counts. If the fault took effect late, that is its real start, and
-    /// the rest of the timeline moves with it. Otherwise the system would be judged by a shorter outage than the scenario asks for.
-    fn allow_for_delay(&mut self, id: &str, step: &Injecting, start: Nanos) -> Nanos {
-        let delay = start.since(step.planned);
-        if delay
-            <= step
-                .heal_after
-                .map_or(DELAY_MAX, |it| (it / 10).clamp(DELAY_MIN, DELAY_MAX))
-        {
-            return step.planned;
-        }
-        // Simultaneous faults that are all late move the timeline only once.
-        let shift = step.began.plus(delay).since(self.began);
-        self.began = self.began.plus(shift);
-        let heals = std::mem::take(&mut self.heals).into_iter();
-        self.heals = heals
-            .map(|((at, id), deployment)| ((at.plus(shift), id), deployment))
-            .collect();
-        self.run.channels.steps_end = self.run.channels.steps_end.map(|it| it.plus(shift));
-        let late = format!("step {id} took effect {} ms later than planned", delay.as_millis());
-        match step.followed_by.as_ref().filter(|(planned, _)| *planned < start) {
-            Some((_, successor)) => self.run.note(
-                HarnessKind::NotTriggered,
-                format!(
-                    "{late}, and {successor} came before it; leave more time between the two, or use a quieter machine"
-                ),
-            ),
-            None => self.run.note(
-                HarnessKind::Note,
-                format!("{late}, so the heals and the later steps wait that much longer"),
-            ),
-        }
-        start
-    }
-
     fn on_done(&mut self, done: TaskResult) -> Result<(), Halt> {
         self.changed_at = self.run.clock.now();
         match done {
-            TaskResult::Injected { id, result } => {
+            TaskResult::Injected {
+                index,
+                deployment,
+                result,
+            } => {
+                let id = self.begun[index].id.clone();
                 if self.last.as_ref() == Some(&id) {
                     self.outcome_known_at = Some(self.run.clock.now());
                 }
                 let injection = result.map_err(|error| Halt::Failed(format!("failed to inject {id}: {error}")))?;
-                let Some(step) = self.injecting.remove(&id).filter(|_| injection.lasts) else {
-                    return Ok(());
-                };
-                let start = self.allow_for_delay(&id, &step, injection.lasts_from.unwrap_or(step.planned));
-                if let Some(heal_after) = step.heal_after {
-                    self.heals.insert((start.plus(heal_after), id), step.deployment);
-                } else if self.finished() {
+                if let Some(start) = injection.lasts_from.filter(|_| injection.lasts) {
+                    self.allow_for_delay(index, start);
+                }
+                if let (true, Some(heal_at)) = (injection.lasts, self.begun[index].heal) {
+                    self.heals.insert((heal_at, id), deployment);
+                } else if injection.lasts && self.finished() {
                     let text =
                         format!("{id} is the last step and is healed immediately; set `heal_after` to keep it active");
                     self.run.note(HarnessKind::Note, text);
@@ -411,6 +404,14 @@ impl<'a> StepRunner<'a> {
                     && steady::unmet(&self.run.progress_by_system(), &self.run.plan.steady_state.require).is_empty()
             }
         }
+    }
+}
+
+fn times_of(step: &StepPlan, start: Nanos) -> StepTimes {
+    StepTimes {
+        id: step.id.clone(),
+        start,
+        heal: step.heal_after_ms.map(|ms| start.plus(Duration::from_millis(ms))),
     }
 }
 

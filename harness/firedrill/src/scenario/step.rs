@@ -26,8 +26,7 @@ pub struct Step {
     #[serde(flatten)]
     #[schemars(with = "FaultKeys")]
     pub fault: FaultSpec,
-    /// Duration of the fault. Defaults to the end of the steps. If the fault takes effect late, its heal and the later steps wait
-    /// that much longer.
+    /// Duration of the fault. Defaults to the end of the steps. If the fault takes effect late, the duration counts from then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub heal_after: Option<HumanDuration>,
     /// Repeats the step at this interval from `at`. Targets are selected again each time.

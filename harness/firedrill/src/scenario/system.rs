@@ -61,7 +61,8 @@ pub struct SystemEntry {
     /// How long a node may take to exit after the stop signal. Beyond it the run is inconclusive. Defaults to 30s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_timeout: Option<HumanDuration>,
-    /// How long a process or container gets to exit at the end of the run, before it is killed. Defaults to 5s.
+    /// How long a node gets to exit at the end of the run, before it is killed. Defaults to 5s. On Kubernetes, a pod's own grace
+    /// period applies instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tear_down_timeout: Option<HumanDuration>,
     /// The keys of its kind.

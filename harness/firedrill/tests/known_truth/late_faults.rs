@@ -135,39 +135,73 @@ async fn toggle_lasts_from_its_acknowledgement() {
 }
 
 #[tokio::test]
-async fn late_fault_keeps_its_overlap_with_an_earlier_one() {
-    let (outcome, times) = run(&[step("1s", 0, "4s"), step("2s", 2000, "5s")]).await;
+async fn late_fault_does_not_prolong_another_fault() {
+    let (outcome, times) = run(&[step("1s", 0, "9s"), step("2s", 1000, "2s"), step("7s", 0, "1s")]).await;
     assert_eq!(
         (outcome.exit_code, times),
-        (0, vec![(0, 60), (30, 80)]),
+        (0, vec![(0, 90), (20, 40), (60, 70)]),
         "{:?}",
         outcome.reasons
     );
 }
 
 #[tokio::test]
-async fn simultaneous_late_faults_move_the_timeline_once() {
-    let (outcome, times) = run(&[step("1s", 1000, "2s"), step("1s", 1000, "2s"), step("5s", 0, "1s")]).await;
+async fn simultaneous_late_faults_both_last_as_long_as_planned() {
+    let (outcome, times) = run(&[step("1s", 500, "2s"), step("1s", 500, "2s")]).await;
     assert_eq!(
         (outcome.exit_code, times),
-        (0, vec![(10, 30), (10, 30), (50, 60)]),
+        (0, vec![(5, 25), (5, 25)]),
         "{:?}",
         outcome.reasons
     );
 }
 
 #[tokio::test]
-async fn fault_that_a_later_step_or_heal_overtakes_is_inconclusive() {
-    for (steps, successor) in [
-        ([step("1s", 2000, "3s"), step("2s", 0, "3s")], "step 2-slow_start"),
+async fn overdue_steps_keep_their_distance_after_a_step_that_waited_for_an_event() {
+    let waiting =
+        json!({ "when": { "event": "healed", "timeout": "9s" }, "slow_start": { "ms": 0 }, "heal_after": "1s" });
+    let (outcome, times) = run(&[
+        step("1s", 0, "4s"),
+        waiting,
+        step("2s", 0, "1s"),
+        step("2500ms", 0, "1s"),
+    ])
+    .await;
+    assert_eq!(
+        (outcome.exit_code, &times[2..]),
+        (0, &[(40, 50), (45, 55)][..]),
+        "{:?}",
+        outcome.reasons
+    );
+}
+
+#[tokio::test]
+async fn delay_that_changes_an_overlap_is_inconclusive() {
+    for (steps, other) in [
+        (vec![step("1s", 2000, "3s"), step("2s", 0, "3s")], "step 2-slow_start"),
         (
-            [step("1s", 0, "2s"), step("2s", 2000, "3s")],
+            vec![step("1s", 0, "2s"), step("2s", 2000, "3s")],
             "the heal of 1-slow_start",
+        ),
+        // The overlap is short.
+        (
+            vec![step("1s", 0, "1100ms"), step("2s", 2000, "3s")],
+            "the heal of 1-slow_start",
+        ),
+        // The overlap shrinks from 3 s to 1 s.
+        (
+            vec![step("1s", 0, "4s"), step("2s", 2000, "9s")],
+            "the heal of 1-slow_start",
+        ),
+        // The third step should come after the second has been healed.
+        (
+            vec![step("1s", 0, "20s"), step("2s", 1000, "3s"), step("5500ms", 0, "1s")],
+            "step 3-slow_start",
         ),
     ] {
         let (outcome, _) = run(&steps).await;
-        assert_eq!(outcome.exit_code, 5, "{:?}", outcome.reasons);
-        let expected = format!("later than planned, and {successor} came before it");
+        assert_eq!(outcome.exit_code, 5, "{steps:?}: {:?}", outcome.reasons);
+        let expected = format!("later than planned, which changed how it overlaps with {other}");
         assert!(outcome.reasons.concat().contains(&expected), "{:?}", outcome.reasons);
     }
 }
