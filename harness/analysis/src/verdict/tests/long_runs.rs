@@ -507,3 +507,22 @@ fn lost_delivery_does_not_stop_the_watermark() {
     assert_eq!(folded.findings, whole.findings);
     assert!(folded.history.systems["main"].missing_deliveries().next().is_some());
 }
+
+#[test]
+fn analysis_pauses_only_while_it_passes_on_many_operations_of_a_run_in_progress() {
+    thread_local!(static PAUSES: std::cell::Cell<u32> = const { std::cell::Cell::new(0) });
+    let pauses_with = |gap: Duration| {
+        let script = Script {
+            gap,
+            ..Script::default()
+        };
+        let mut analyzer = Analyzer::live(script.header());
+        analyzer.pause_with(|| PAUSES.set(PAUSES.get() + 1));
+        script.events().iter().for_each(|event| analyzer.observe(event));
+        let during = PAUSES.take();
+        analyzer.conclude(None);
+        (during > 0, PAUSES.take())
+    };
+    assert_eq!(pauses_with(Duration::from_micros(500)), (true, 0));
+    assert_eq!(pauses_with(Duration::from_millis(20)), (false, 0));
+}
