@@ -12,12 +12,14 @@ use firedrill_core::base::Nanos;
 const TOLERANCE_MIN: Duration = Duration::from_millis(20);
 const TOLERANCE_MAX: Duration = Duration::from_millis(100);
 
-/// When a step should start, and be healed.
+/// The times of one step.
 #[derive(Clone)]
 pub(super) struct StepTimes {
     pub(super) id: String,
+    /// When it should take effect.
     pub(super) start: Nanos,
-    pub(super) heal: Option<Nanos>,
+    /// When it should be healed. For a step that ends by itself, such as a migration, when it did.
+    pub(super) end: Option<Nanos>,
 }
 
 /// What follows from the time at which a fault took effect.
@@ -27,7 +29,7 @@ pub(super) enum Delay {
     MovesLaterSteps,
     /// Other faults are under way, but none starts or ends near this one.
     MovesOnlyItsHeal,
-    /// The fault did not meet this step or heal as planned.
+    /// The fault did not meet the start or end of this step as planned.
     Disturbs(String),
 }
 
@@ -35,21 +37,21 @@ impl StepTimes {
     /// Judges a `delay` of this step, given the steps that have `begun`, and those that have not and have a planned time.
     pub(super) fn judge(&self, delay: Duration, begun: &[Self], pending: &[Self]) -> Delay {
         let tolerance = |heal: Nanos| (heal.since(self.start) / 10).clamp(TOLERANCE_MIN, TOLERANCE_MAX);
-        if delay <= self.heal.map_or(TOLERANCE_MAX, tolerance) {
+        if delay <= self.end.map_or(TOLERANCE_MAX, tolerance) {
             return Delay::Negligible;
         }
         let others = begun.iter().filter(|it| it.id != self.id);
-        if others.clone().all(|it| it.heal.unwrap_or(it.start) < self.start) {
+        if others.clone().all(|it| it.end.unwrap_or(it.start) < self.start) {
             return Delay::MovesLaterSteps;
         }
         // The delay has taken more than half of the time between the fault and these events, or has reversed their order.
         let is_too_near = |at: Nanos| self.start < at && at < self.start.plus(2 * delay);
-        let precedes_moved_heal = |at: Nanos| self.heal.is_some_and(|heal| (heal..heal.plus(delay)).contains(&at));
+        let precedes_moved_heal = |at: Nanos| self.end.is_some_and(|heal| (heal..heal.plus(delay)).contains(&at));
         for other in others.chain(pending) {
             if is_too_near(other.start) || precedes_moved_heal(other.start) {
                 return Delay::Disturbs(format!("step {}", other.id));
-            } else if other.heal.is_some_and(is_too_near) {
-                return Delay::Disturbs(format!("the heal of {}", other.id));
+            } else if other.end.is_some_and(is_too_near) {
+                return Delay::Disturbs(format!("the end of {}", other.id));
             }
         }
         Delay::MovesOnlyItsHeal

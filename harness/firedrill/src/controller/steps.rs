@@ -278,7 +278,7 @@ impl<'a> StepRunner<'a> {
             ),
         }
         let own = &mut self.begun[index];
-        own.heal = own.heal.map(|it| it.plus(delay));
+        own.end = own.end.map(|it| it.plus(delay));
     }
 
     fn begin(&mut self, step: StepPlan) -> Result<(), Halt> {
@@ -344,10 +344,12 @@ impl<'a> StepRunner<'a> {
                     self.outcome_known_at = Some(self.run.clock.now());
                 }
                 let injection = result.map_err(|error| Halt::Failed(format!("failed to inject {id}: {error}")))?;
-                if let Some(start) = injection.lasts_from.filter(|_| injection.lasts) {
+                if !injection.lasts {
+                    self.begun[index].end = Some(self.run.clock.now());
+                } else if let Some(start) = injection.lasts_from {
                     self.allow_for_delay(index, start);
                 }
-                if let (true, Some(heal_at)) = (injection.lasts, self.begun[index].heal) {
+                if let (true, Some(heal_at)) = (injection.lasts, self.begun[index].end) {
                     self.heals.insert((heal_at, id), deployment);
                 } else if injection.lasts && self.finished() {
                     let text =
@@ -411,7 +413,7 @@ fn times_of(step: &StepPlan, start: Nanos) -> StepTimes {
     StepTimes {
         id: step.id.clone(),
         start,
-        heal: step.heal_after_ms.map(|ms| start.plus(Duration::from_millis(ms))),
+        end: step.heal_after_ms.map(|ms| start.plus(Duration::from_millis(ms))),
     }
 }
 

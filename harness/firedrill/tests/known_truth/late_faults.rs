@@ -25,6 +25,9 @@ struct SlowStart {
     /// Whether the target switches it on, so that the harness knows only the request and the acknowledgement.
     #[serde(default)]
     is_toggle: bool,
+    /// Whether it is over after `ms`, like a migration.
+    #[serde(default)]
+    ends_by_itself: bool,
 }
 
 register_fault!(SlowStart);
@@ -47,18 +50,32 @@ impl FaultKind for SlowStart {
         );
         Ok(match self.is_toggle {
             true => ResolvedFault::new(SlowToggle(delay), footprint),
-            false => ResolvedFault::new(SlowInjector(delay), footprint),
+            false => ResolvedFault::new(
+                SlowInjector {
+                    delay,
+                    ends_by_itself: self.ends_by_itself,
+                },
+                footprint,
+            ),
         })
     }
 }
 
-struct SlowInjector(Duration);
+struct SlowInjector {
+    delay: Duration,
+    ends_by_itself: bool,
+}
 
 #[async_trait]
 impl Injector for SlowInjector {
     async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
-        fault.clock().sleep(self.0).await;
-        Ok(Injected::Active((fault.clock().now(), "started".to_owned()).into()))
+        let now = || Evidence::from((fault.clock().now(), String::new()));
+        let began = now();
+        fault.clock().sleep(self.delay).await;
+        Ok(match self.ends_by_itself {
+            true => Injected::Finished { began, ended: now() },
+            false => Injected::Active(now()),
+        })
     }
 
     async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
@@ -177,21 +194,23 @@ async fn overdue_steps_keep_their_distance_after_a_step_that_waited_for_an_event
 
 #[tokio::test]
 async fn delay_that_changes_an_overlap_is_inconclusive() {
+    let migration = json!({ "at": "1s", "slow_start": { "ms": 2000, "ends_by_itself": true } });
     for (steps, other) in [
+        (vec![migration, step("2s", 2000, "3s")], "the end of 1-slow_start"),
         (vec![step("1s", 2000, "3s"), step("2s", 0, "3s")], "step 2-slow_start"),
         (
             vec![step("1s", 0, "2s"), step("2s", 2000, "3s")],
-            "the heal of 1-slow_start",
+            "the end of 1-slow_start",
         ),
         // The overlap is short.
         (
             vec![step("1s", 0, "1100ms"), step("2s", 2000, "3s")],
-            "the heal of 1-slow_start",
+            "the end of 1-slow_start",
         ),
         // The overlap shrinks from 3 s to 1 s.
         (
             vec![step("1s", 0, "4s"), step("2s", 2000, "9s")],
-            "the heal of 1-slow_start",
+            "the end of 1-slow_start",
         ),
         // The third step should come after the second has been healed.
         (
