@@ -38,9 +38,9 @@ use target::{TARGETS, Target};
 const SEEDS: Range<u64> = 0..40;
 /// Later seeds with a rare shape, such as a relapse on a sparse key, a backlog that outlasts the load, or a stall of the
 /// harness while held operations are released.
-const RARE_SEEDS: [u64; 34] = [
+const RARE_SEEDS: [u64; 35] = [
     92, 149, 377, 386, 431, 466, 506, 602, 605, 635, 674, 703, 805, 996, 1007, 1196, 1256, 1292, 1412, 1607, 2030,
-    2100, 2155, 2288, 2397, 2580, 2947, 3582, 3599, 6414, 6678, 8174, 9338, 9601,
+    2100, 2155, 2288, 2397, 2580, 2947, 3582, 3599, 4469, 6414, 6678, 8174, 9338, 9601,
 ];
 
 /// The metrics of a row agree with each other, as docs/recovery-time.md describes. `latency` is the limit in milliseconds.

@@ -104,6 +104,8 @@ pub(crate) struct Gaps<'a> {
 struct Traffic<'a> {
     samples: Vec<&'a Sample<'a>>,
     spacing: Duration,
+    /// The harness's longest lag in any of the samples.
+    lag_max: Duration,
     /// Where samples were dropped.
     runs: &'a [ThinnedRun],
     /// Indexes of the successful samples and of the others, each sorted by `done` and latency.
@@ -223,6 +225,7 @@ impl<'a> Traffic<'a> {
         });
         let (served, unserved) = order.into_iter().partition(|index| samples[*index as usize].ok);
         Self {
+            lag_max: samples.iter().map(|it| it.lag).max().unwrap_or_default(),
             samples,
             spacing,
             runs,
@@ -276,19 +279,33 @@ impl<'a> Traffic<'a> {
             thinned = Some((run.gap.min(most).max(value), most.max(high)));
             false
         };
-        let longest = ends
+        let gaps = ends
             .map(|end| (std::mem::replace(&mut previous, end), end))
             .filter(|(begin, end)| !episode.caused_by_later(begin.at.plus(2 * spacing), end.at))
-            .filter(|(begin, end)| is_known((begin.at, end.at)))
-            .max_by_key(|(begin, end)| end.at.since(begin.at));
+            .filter(|(begin, end)| is_known((begin.at, end.at)));
+        let known = self.longest_of(&Vec::from_iter(gaps));
         let thinned = thinned.map(|(value, high): (Duration, Duration)| {
             Measurement::interval(millis(value), millis(value), millis(high.saturating_sub(value)))
         });
         let hidden_max = thinned.and_then(|it| it.high());
-        let known = longest.map(|(begin, end)| self.measure(begin, end));
+
         // The lower limit is that of the longest gap, which may be another one.
         let known = known.map(|it| if it.value() < hidden_max { it.including(0.0) } else { it });
         known.into_iter().chain(thinned).reduce(Measurement::longer)
+    }
+
+    /// Measures the longest of `gaps`. Its upper limit covers them all, because a stall of the harness can hide much of a gap.
+    fn longest_of(&self, gaps: &[(GapEdge, GapEdge)]) -> Option<Measurement> {
+        let length = |(begin, end): &&(GapEdge, GapEdge)| end.at.since(begin.at);
+        let &(begin, end) = gaps.iter().max_by_key(length)?;
+        let longest = self.measure(begin, end);
+        let hidden_max = self.spacing + 2 * self.lag_max;
+        let rivals = gaps
+            .iter()
+            .filter(|it| Some(millis(length(it) + hidden_max)) > longest.high());
+        Some(rivals.fold(longest, |longest, &(begin, end)| {
+            longest.up_to(self.measure(begin, end))
+        }))
     }
 
     fn measure(&self, begin: GapEdge, end: GapEdge) -> Measurement {
