@@ -68,14 +68,14 @@ pub struct SpilloverEntry {
     /// The other system. The users of all its loads take part.
     pub of: String,
     /// A user gives up after this long without a successful operation. Defaults to 2s.
-    #[serde(default = "wait_limits")]
+    #[serde(default = "patience")]
     pub after: HumanDuration,
     /// Percentage of these users who keep checking the other system and return when it recovers. Defaults to 0.
     #[serde(default)]
     pub return_percent: u32,
 }
 
-const fn wait_limits() -> HumanDuration {
+const fn patience() -> HumanDuration {
     HumanDuration::from_secs(2)
 }
 

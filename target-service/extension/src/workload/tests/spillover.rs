@@ -178,8 +178,8 @@ async fn unserved_users_of_another_kind_of_system_leave_after_timeout_and_stop_s
     workload.shut_down().await;
     let gave_up = gave_up.lock().unwrap().clone();
     assert_eq!(gave_up.len(), 50, "every user leaves exactly once");
-    let wait_limits = Duration::from_millis(1500);
-    let (first, last) = (from.plus(wait_limits), from.plus(wait_limits + Duration::from_secs(1)));
+    let patience = Duration::from_millis(1500);
+    let (first, last) = (from.plus(patience), from.plus(patience + Duration::from_secs(1)));
     assert!(gave_up.iter().all(|at| *at >= first && *at <= last), "{gave_up:?}");
     let events = recorder.recorded().events;
     let sent_after = |after: Nanos| {
