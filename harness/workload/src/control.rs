@@ -382,7 +382,7 @@ mod tests {
         clock.sleep_until(at(1000)).await;
         let over = Duration::from_secs(10);
         let (since, evidence) = control.ramp("a", 5.0, over, clock).await.expect("the ramp starts");
-        assert!(since >= at(1000) && since <= at(1200), "{since:?}");
+        assert_eq!(since, at(1000), "a later start would count as a late fault");
         assert!(evidence.contains("ramping to 5 times"), "{evidence}");
         clock.sleep_until(at(13_000)).await;
         control.ramp("b", 2.0, over, clock).await.expect("the ramp starts");

@@ -13,7 +13,6 @@ const TOLERANCE_MIN: Duration = Duration::from_millis(20);
 const TOLERANCE_MAX: Duration = Duration::from_millis(100);
 
 /// The times of one step.
-#[derive(Clone)]
 pub(super) struct StepTimes {
     pub(super) id: String,
     /// When it should take effect.
