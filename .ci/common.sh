@@ -31,7 +31,7 @@ install_tools() {
   local missing=() sudo=() pair
   for pair in etcd:etcd-server etcdctl:etcd-client redis-server:redis-server fusermount3:fuse3 debootstrap:debootstrap nft:nftables \
     containerd:containerd runc:runc iptables:iptables tc:iproute2 openssl:openssl \
-    strip:binutils python3:python3 chromium:chromium rsvg-convert:librsvg2-bin; do
+    strip:binutils python3:python3 chromium:chromium rsvg-convert:librsvg2-bin nginx:nginx-light; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
   done
   compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libfaketime)

@@ -18,7 +18,8 @@ mod xmpp;
 
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: firedrill-driver nats|rabbitmq|postgres|xmpp
+const USAGE: &str = "usage: firedrill-driver nats|rabbitmq|xmpp
+       firedrill-driver postgres [--proxy]
        firedrill-driver mqtt [--keepalive SECONDS]
 
 firedrill starts this program for a scenario with `driver: [firedrill-driver, nats]`. The presets also run
@@ -35,7 +36,8 @@ async fn main() -> ExitCode {
     let served = match &Vec::from_iter(arguments.iter().map(String::as_str))[..] {
         ["nats"] => serve::run::<nats::Nats>().await,
         ["rabbitmq"] => serve::run::<rabbitmq::RabbitMq>().await,
-        ["postgres"] => serve::run::<postgres::Postgres>().await,
+        ["postgres"] => serve::run::<postgres::Postgres<false>>().await,
+        ["postgres", "--proxy"] => serve::run::<postgres::Postgres<true>>().await,
         ["xmpp"] => sessions::run(xmpp::Xmpp, xmpp::features()).await,
         ["nats", "scale", address, members] => nats::scale(address, members.split(',').count()).await,
         ["postgres", "promote", standbys @ ..] => postgres::promote(standbys).await,

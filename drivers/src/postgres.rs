@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use firedrill_proto::firedrill::v1::{replica_status::Role, *};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -69,7 +69,8 @@ const DETACHED_AT: &str = "
     THEN (greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) - '0/0')::bigint END";
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub struct Postgres {
+/// With `PROXY`, the nodes are proxies that lead to the primary, and report no status.
+pub struct Postgres<const PROXY: bool> {
     /// Each node, with its timeline if it is a primary.
     nodes: Vec<(DriverNode, Arc<Mutex<Option<String>>>)>,
     pools: ByAddress<Pool>,
@@ -234,10 +235,23 @@ async fn discover(address: String, timeline: Arc<Mutex<Option<String>>>) {
     }
 }
 
-impl Postgres {
+impl<const PROXY: bool> Postgres<PROXY> {
     /// Opens a connection to the primary, outside the pool.
     async fn open_primary(&self) -> Result<Arc<Session>> {
-        let node = self.route().context("no node is a primary")?;
+        if PROXY {
+            let mut last = Err(anyhow!("there is no node"));
+            for (node, _) in &self.nodes {
+                last = Self::open_if_primary(node).await;
+                if last.is_ok() {
+                    break;
+                }
+            }
+            return last;
+        }
+        Self::open_if_primary(self.route().context("no node is a primary")?).await
+    }
+
+    async fn open_if_primary(node: &DriverNode) -> Result<Arc<Session>> {
         let session = timeout(DISCOVERY_TIMEOUT, Arc::<Session>::open(&node.address)).await??;
         let timeline = Arc::clone(&session).timeline().await?;
         ensure!(timeline.is_some(), "{} is a standby", node.name);
@@ -246,13 +260,15 @@ impl Postgres {
 }
 
 #[async_trait]
-impl System for Postgres {
+impl<const PROXY: bool> System for Postgres<PROXY> {
     type Connection = Lease;
 
     fn new(nodes: Vec<DriverNode>, _: usize) -> Self {
         let watch = |node: DriverNode| {
             let timeline = Arc::default();
-            tokio::spawn(discover(node.address.clone(), Arc::clone(&timeline)));
+            if !PROXY {
+                tokio::spawn(discover(node.address.clone(), Arc::clone(&timeline)));
+            }
             (node, timeline)
         };
         Self {
@@ -263,16 +279,18 @@ impl System for Postgres {
     }
 
     fn features() -> DriverFeatures {
+        let connections = match PROXY {
+            true => "Puts wait for one of 32 connections to a proxy.",
+            false => "The driver looks for the primary every 25 ms, and puts wait for one of 32 connections to it.",
+        };
         DriverFeatures {
             general_purpose: true,
-            description: "tokio-postgres 0.7, which neither retries nor reconnects. The driver looks for the primary \
-                          every 25 ms, and puts wait for one of 32 connections to it."
-                .to_owned(),
-            routes: true,
+            description: format!("tokio-postgres 0.7, which neither retries nor reconnects. {connections}"),
+            routes: !PROXY,
             idempotent: true,
             consumes: false,
             reads: true,
-            reports_status: true,
+            reports_status: !PROXY,
             sessions: false,
             tls: true,
             credentials: true,
@@ -317,7 +335,13 @@ impl System for Postgres {
     }
 
     async fn read(&self, log: &str) -> Result<Vec<StoredItem>> {
-        let rows = self.open_primary().await?.client.query(READ, &[&log]).await?;
+        // A prepared statement would not survive a proxy that pools by transaction.
+        let rows = self
+            .open_primary()
+            .await?
+            .client
+            .query_typed(READ, &[(&log, Type::TEXT)])
+            .await?;
         let item = |row: Row| StoredItem {
             position: row.get::<_, i64>(0).cast_unsigned(),
             body: row.get(1),
@@ -394,7 +418,7 @@ mod tests {
         let create = format!("SET synchronous_commit = local; {CREATE}");
         admin.client.batch_execute(&create).await.unwrap();
 
-        let driver = Postgres::new(Vec::new(), 0);
+        let driver = Postgres::<false>::new(Vec::new(), 0);
         // The second attempt finds the row of the first, and must wait for the standby too.
         for attempt in 1..=2 {
             let cancel = eventually(async || {

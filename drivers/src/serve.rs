@@ -52,6 +52,7 @@ pub async fn run<S: System>() -> Result<()> {
         consumed: Arc::default(),
         messages: Arc::default(),
         set_ups: AtomicUsize::new(0),
+        idle_writes: OnceLock::new(),
     };
     listen(service).await
 }
@@ -79,6 +80,8 @@ struct Service<S> {
     messages: Arc<OnceLock<mpsc::Sender<Queued<ConsumedMessage>>>>,
     /// The number of SetUp calls. Each uses the next node.
     set_ups: AtomicUsize,
+    /// Set if the system was set up without a load.
+    idle_writes: OnceLock<tokio::task::JoinHandle<()>>,
 }
 
 impl<S> Service<S> {
@@ -125,6 +128,10 @@ impl<S: System> Driver for Service<S> {
             {
                 within(CALL_TIMEOUT, system.set_up_registers(&node.address, !logs.is_empty())).await?;
             }
+        }
+        if S::STATUS_NEEDS_WRITES && *request.get_ref() == SetUpRequest::default() {
+            self.idle_writes
+                .get_or_init(|| tokio::spawn(write_while_idle(systems.clone(), nodes.clone())));
         }
         match self.sessions.get().filter(|_| !request.get_ref().sessions.is_empty()) {
             Some(sessions) => sessions.set_up(request).await,
@@ -271,6 +278,26 @@ async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformRespo
     };
     response.set_outcome(outcome);
     response
+}
+
+/// Writes through each node in turn until the driver exits, so that a system without a load shows its leader. The writes bypass
+/// network faults, where they would count as the traffic of clients.
+async fn write_while_idle<S: System>(systems: Vec<Arc<S>>, nodes: Vec<DriverNode>) {
+    const INTERVAL: Duration = Duration::from_millis(200);
+    for (item, node) in (0..).zip(nodes.iter().cycle()) {
+        for system in &systems {
+            let write = PerformRequest {
+                kind: Kind::Put.into(),
+                log: OWN_LOG.to_owned(),
+                item,
+                address: node.direct.get("client").cloned().unwrap_or_default(),
+                timeout_ms: 500,
+                ..PerformRequest::default()
+            };
+            let _ = attempt(system.as_ref(), write, &mut PerformResponse::default()).await;
+        }
+        sleep(INTERVAL).await;
+    }
 }
 
 /// Makes one attempt within its timeout. If the system routes, names the node in `response`.

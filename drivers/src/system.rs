@@ -25,6 +25,9 @@ pub trait System: Send + Sync + 'static {
     /// A connection on which one put can be sent.
     type Connection: Send;
 
+    /// Whether [`Self::status`] can tell the leader only while there are writes.
+    const STATUS_NEEDS_WRITES: bool = false;
+
     /// Creates the driver of one shard, which is 0 unless the features include `shards`. The nodes are not running yet.
     fn new(nodes: Vec<DriverNode>, shard: usize) -> Self;
 

@@ -208,6 +208,8 @@ impl RabbitMq {
 impl System for RabbitMq {
     type Connection = Publisher;
 
+    const STATUS_NEEDS_WRITES: bool = true;
+
     fn new(nodes: Vec<DriverNode>, _: usize) -> Self {
         Self {
             node_count: nodes.len(),

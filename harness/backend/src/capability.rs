@@ -25,6 +25,8 @@ impl Capability {
     pub const BANDWIDTH: Self = Self("bandwidth");
     /// Links can limit the number of connections.
     pub const CONNECTIONS: Self = Self("connections");
+    /// Links can drop the reply to a chosen request.
+    pub const DROP_REPLY: Self = Self("drop_reply");
     /// The backend can limit a node's CPU and memory.
     pub const LIMITS: Self = Self("limits");
     /// A node's unsynced writes are lost when it dies.

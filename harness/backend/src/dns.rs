@@ -1,11 +1,14 @@
-//! A name server for nodes in namespaces, and its faults. It replaces the nodes' entries in /etc/hosts.
+//! A name server for nodes in namespaces, and its faults.
+//!
+//! It resolves the name of each system to one of its nodes. If a run has DNS faults, it also replaces the nodes' entries in
+//! /etc/hosts.
 
 use std::{
     collections::BTreeMap,
     io,
     net::Ipv4Addr,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -17,7 +20,15 @@ use serde::{Deserialize, Serialize};
 use simple_dns::{CLASS, Packet, PacketFlag, QTYPE, RCODE, ResourceRecord, TYPE, rdata::RData};
 use tokio::net::UdpSocket;
 
-use crate::Plane;
+use crate::{
+    Endpoint, Plane,
+    namespace::{
+        HAS_IPV6,
+        addresses::{ip, ipv6},
+        names,
+    },
+    shared::system_of,
+};
 
 /// Where it listens on each host.
 pub(crate) const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 53);
@@ -50,27 +61,77 @@ pub struct DnsFault {
     pub answer: DnsAnswer,
     /// Whether it applies to the lookups of nodes, of clients or of both.
     pub plane: Plane,
+    /// If set, the nodes of the systems that start after this one count as its clients.
+    pub system: Option<String>,
 }
 
 /// The number of wrong answers that each host got.
 pub type DnsHits = BTreeMap<String, u64>;
 
-/// The name server of one system.
+/// The node that the name of a system leads to.
+#[derive(Debug)]
+struct SystemName {
+    node: String,
+    lookups: u64,
+}
+
+/// The name server of one network.
 #[derive(Debug, Default)]
 pub struct NameServer {
     is_enabled: AtomicBool,
+    /// In the order of their addresses.
+    nodes: OnceLock<Vec<String>>,
+    systems: Mutex<BTreeMap<String, SystemName>>,
     faults: Mutex<BTreeMap<String, (DnsFault, DnsHits)>>,
 }
 
 impl NameServer {
-    /// Makes the nodes use it. Call this before the network is prepared.
+    /// Makes the nodes use it for all names. Call this before the network is prepared.
     pub fn enable(&self) {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the nodes use it.
+    /// Returns whether the nodes use it for all names.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_nodes(&self, nodes: &[String]) {
+        self.nodes.get_or_init(|| nodes.to_vec());
+    }
+
+    /// Makes the name of `system` lead to `node`. Returns the node that the name led to before, if any, and how often it has
+    /// been looked up.
+    pub fn point(&self, system: &str, node: &str) -> Option<(String, u64)> {
+        let mut systems = lock(&self.systems);
+        let before = systems.remove(system).map(|it| (it.node, it.lookups));
+        let (node, lookups) = (node.to_owned(), before.as_ref().map_or(0, |it| it.1));
+        systems.insert(system.to_owned(), SystemName { node, lookups });
+        before
+    }
+
+    fn nodes(&self) -> &[String] {
+        self.nodes.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the index of the node that the host `asker` means by `name`.
+    fn resolve(&self, asker: &str, name: &str) -> Option<u8> {
+        names::find(self.nodes(), asker, name).or_else(|| {
+            let mut systems = lock(&self.systems);
+            let system = systems.get_mut(name)?;
+            system.lookups += 1;
+            names::find(self.nodes(), asker, &system.node)
+        })
+    }
+
+    /// Returns the plane on which `fault` meets the lookups of `node`, or else those of a client.
+    fn plane_of(&self, node: Option<&str>, fault: &DnsFault) -> Plane {
+        let Some(node) = node else { return Plane::Client };
+        let place = |system| self.nodes().iter().position(|it| system_of(it) == system);
+        match fault.system.is_some() && place(system_of(node)) > place(fault.system.as_deref()) {
+            true => Plane::Client,
+            false => Plane::Peer,
+        }
     }
 
     /// Applies `fault` to all later lookups.
@@ -89,10 +150,10 @@ impl NameServer {
         if node == Some(name) {
             return None;
         }
-        let (mut faults, plane) = (lock(&self.faults), node.map_or(Plane::Client, |_| Plane::Peer));
+        let mut faults = lock(&self.faults);
         let (fault, hits) = faults
             .values_mut()
-            .find(|(it, _)| it.plane.covers(plane) && it.names.iter().any(|it| it == name))?;
+            .find(|(it, _)| it.plane.covers(self.plane_of(node, it)) && it.names.iter().any(|it| it == name))?;
         *hits.entry(node.unwrap_or("clients").to_owned()).or_default() += 1;
         Some(fault.answer)
     }
@@ -108,44 +169,43 @@ impl NameServer {
         Err(io::ErrorKind::ConnectionRefused.into())
     }
 
-    /// Answers the queries of one `node`, or else of a group of clients.
-    pub(crate) async fn serve(
-        self: Arc<Self>,
-        socket: UdpSocket,
-        node: Option<String>,
-        zone: BTreeMap<String, Ipv4Addr>,
-    ) {
+    /// Answers the queries of one host.
+    pub(crate) async fn serve(self: Arc<Self>, socket: UdpSocket, asker: Endpoint) {
         let mut query = [0; 1500];
         while let Ok((length, from)) = socket.recv_from(&mut query).await {
-            if let Some(answer) = self.answer(&query[..length], node.as_deref(), &zone) {
+            if let Some(answer) = self.answer(&query[..length], &asker) {
                 let _ = socket.send_to(&answer, from).await;
             }
         }
     }
 
-    fn answer(&self, query: &[u8], node: Option<&str>, zone: &BTreeMap<String, Ipv4Addr>) -> Option<Vec<u8>> {
+    fn answer(&self, query: &[u8], asker: &Endpoint) -> Option<Vec<u8>> {
         let mut query = Packet::parse(query).ok()?;
         let (question, mut reply) = (query.questions.pop()?, Packet::new_reply(query.id()));
         let name = question.qname.to_string().to_ascii_lowercase();
-        let (code, address) = match (self.wrong_answer(node, &name), zone.get(&name)) {
+        let (host, node) = match asker {
+            Endpoint::Node(name) => (name, Some(name.as_str())),
+            Endpoint::Clients(group) => (group, None),
+        };
+        let found = self.resolve(host, &name);
+        let wrong = found.and_then(|index| self.wrong_answer(node, &self.nodes()[usize::from(index)]));
+        let asks = |kind| question.qtype == QTYPE::TYPE(kind);
+        let (code, record) = match (wrong, found) {
             (Some(DnsAnswer::None), _) => return None,
             (Some(DnsAnswer::Withdrawn), _) | (_, None) => (RCODE::NameError, None),
-            (Some(DnsAnswer::Empty), _) => (RCODE::NoError, None),
-            (Some(DnsAnswer::Stale), _) => (RCODE::NoError, Some(FORMER_ADDRESS)),
-            (None, Some(address)) => (RCODE::NoError, Some(*address)),
+            (Some(DnsAnswer::Stale), _) if asks(TYPE::A) => (RCODE::NoError, Some(RData::A(FORMER_ADDRESS.into()))),
+            (None, Some(index)) if asks(TYPE::A) => (RCODE::NoError, Some(RData::A(ip(index).into()))),
+            (None, Some(index)) if asks(TYPE::AAAA) && *HAS_IPV6 => {
+                (RCODE::NoError, Some(RData::AAAA(ipv6(index)[0].into())))
+            }
+            _ => (RCODE::NoError, None),
         };
         *reply.rcode_mut() = code;
         reply.set_flags(
             PacketFlag::AUTHORITATIVE_ANSWER | PacketFlag::RECURSION_DESIRED | PacketFlag::RECURSION_AVAILABLE,
         );
-        if let Some(address) = address.filter(|_| question.qtype == QTYPE::TYPE(TYPE::A)) {
-            reply.answers.push(ResourceRecord::new(
-                question.qname.clone(),
-                CLASS::IN,
-                TTL_SECONDS,
-                RData::A(address.into()),
-            ));
-        }
+        let record = record.map(|it| ResourceRecord::new(question.qname.clone(), CLASS::IN, TTL_SECONDS, it));
+        reply.answers.extend(record);
         reply.questions.push(question);
         reply.build_bytes_vec().ok()
     }

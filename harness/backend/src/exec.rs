@@ -1,8 +1,8 @@
 //! What the backends share to run a command on a node and to erase a node's data.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{fs, io, time::Duration};
 
-use crate::{BackendError, NodeSpec, node::Exit, node_log::NodeLog};
+use crate::{BackendConfig, BackendError, NodeSpec, node::Exit, node_log::NodeLog};
 
 /// Lines from the end of a failed command's output that are included in the error.
 const ERROR_LINES: usize = 10;
@@ -24,8 +24,12 @@ impl ExecSpec {
         format!("run `{}` ({}) on {name}", self.name, program.display())
     }
 
-    pub(crate) fn log(&self, dir: &Path) -> io::Result<NodeLog> {
-        NodeLog::new(dir, &format!("{}.{}", self.process.name, self.name))
+    pub(crate) fn log(&self, config: &BackendConfig) -> io::Result<NodeLog> {
+        let node = &self.process.name;
+        NodeLog::new(
+            &config.logs_of(node),
+            &format!("{}.{}", config.locate(node).1, self.name),
+        )
     }
 
     /// Returns `output` if the command succeeded. `exit` is `None` after a timeout.

@@ -35,7 +35,10 @@ pub mod process;
 pub mod procfs;
 mod ready;
 mod registry;
+mod reply_drop;
+mod shared;
 mod socket_owner;
+mod supervised;
 mod sweep;
 mod traffic;
 
@@ -65,6 +68,9 @@ pub use node::{
 };
 pub use orchestrator::{Orchestrator, PodSelector, RemoteDriver, Revision, RolloutStatus};
 pub use registry::{ALL, CONTAINERS_MISSING, DEFAULT, find, node_kind};
+pub use reply_drop::{Pattern, ReplyDrop};
+pub use shared::{SharedBackend, client_group};
+pub use supervised::Supervised;
 pub use sweep::{SweepReport, clean_up_run, sweep};
 pub use traffic::{Bypass, Count, Effect, Traffic};
 

@@ -6,6 +6,8 @@ use firedrill_core::base::Nanos;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::ReplyDrop;
+
 /// The network traffic that a fault affects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -123,6 +125,8 @@ pub struct LinkRule {
     pub reject: bool,
     /// Resets both ends of every TCP connection that sends data.
     pub reset: bool,
+    /// Drops the replies to some of the requests that travel in this direction.
+    pub drop_reply: Option<ReplyDrop>,
     /// Percentage of packets that are held for `reorder_delay`, while later ones pass. Packet links only.
     pub reorder_percent: u32,
     /// See `reorder_percent`.
@@ -152,6 +156,7 @@ impl LinkRule {
         cut: true,
         reject: false,
         reset: false,
+        drop_reply: None,
         reorder_percent: 0,
         reorder_delay: Duration::ZERO,
         duplicate_percent: 0,

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     path::Path,
     time::Duration,
 };
@@ -31,6 +31,22 @@ pub trait Network: Send + Sync {
     /// Returns a node's own IP address, if it differs from that of its reserved addresses.
     fn node_ip(&self, _node: &str) -> Option<IpAddr> {
         None
+    }
+
+    /// Returns a node's own IPv6 address, if it has one.
+    fn node_ipv6(&self, _node: &str) -> Option<Ipv6Addr> {
+        None
+    }
+
+    /// Returns the host name by which other nodes reach `node`, if they can resolve one.
+    fn host_name(&self, _node: &str) -> Option<String> {
+        None
+    }
+
+    /// Returns whether the nodes of other systems are on this network too. Links then take their
+    /// [qualified](firedrill_core::target::qualified) names.
+    fn is_shared(&self) -> bool {
+        false
     }
 
     /// Returns the network namespace of a group of clients, if it has one. Its hosts file is written to `hosts`.

@@ -129,6 +129,10 @@ pub struct Image {
 pub enum Ready {
     /// A line on its standard output starts with this prefix.
     Line(String),
+    /// Its standard output or standard error contains this text, since its latest start.
+    Log(String),
+    /// This command exits with status 0 on the node.
+    Command(Box<NodeSpec>),
     /// A TCP connection to this address is accepted.
     Tcp(SocketAddr),
     /// A protocol-specific check succeeds.

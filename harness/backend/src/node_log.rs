@@ -12,6 +12,8 @@ use tokio::sync::oneshot;
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 /// Bytes from the end of a log that are included in an error.
 const TAIL_BYTES: u64 = 4096;
+/// Bytes that one search reads.
+const SEARCH_BYTES: u64 = 1 << 20;
 
 /// A node's log file, shared across its restarts.
 #[derive(Clone, Debug)]
@@ -51,6 +53,17 @@ impl NodeLog {
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) => format!("(failed to read {}: {error})", self.path.display()),
         }
+    }
+
+    /// Returns whether the log contains `text` after `offset`. Moves `offset` past the part that need not be read again.
+    pub(crate) fn search(&self, text: &str, offset: &mut u64) -> bool {
+        let mut bytes = Vec::new();
+        let read = File::open(&self.path).and_then(|mut file| {
+            file.seek(SeekFrom::Start(*offset))?;
+            file.take(SEARCH_BYTES).read_to_end(&mut bytes)
+        });
+        *offset += read.unwrap_or(0).saturating_sub(text.len()) as u64;
+        memchr::memmem::find(&bytes, text.as_bytes()).is_some()
     }
 
     /// Copies `output` to the log on a new thread. Sends the first line that starts with `prefix` to `ready`.

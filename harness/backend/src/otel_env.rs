@@ -24,11 +24,12 @@ pub(crate) fn is_endpoint(name: &str) -> bool {
 /// Returns the resource attributes variable for `node`, whose environment is `env`, or `None` if it exports nothing.
 /// The attributes that `env` already sets are kept.
 pub(crate) fn resource_attributes(env: &Variables, node: &str, config: &BackendConfig) -> Option<(String, String)> {
+    let (system, node) = config.locate(node);
     let attributes = [
         ("service.instance.id", node),
         ("firedrill.run.id", config.journal.run()),
         ("firedrill.scenario", &config.scenario),
-        ("firedrill.system", &config.system),
+        ("firedrill.system", system),
     ];
     let set = env.get(RESOURCE_ATTRIBUTES).map_or("", String::as_str);
     exports(env).then(|| (RESOURCE_ATTRIBUTES.to_owned(), merge(set, &attributes)))

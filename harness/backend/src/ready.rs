@@ -6,12 +6,25 @@ use firedrill_core::base::{Nanos, RunClock};
 use tokio::sync::oneshot;
 
 use crate::{
-    BackendError, NodeSpec, Ready,
+    BackendError, Commands, ExecSpec, NodeSpec, Ready,
     connect::{ConnectOutcome, Dialer, connect},
+    node_log::NodeLog,
 };
 
 /// Interval between readiness checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Interval between two runs of a readiness command.
+const COMMAND_INTERVAL: Duration = Duration::from_millis(100);
+/// The time after which a readiness command is killed and repeated.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The ways in which a backend can tell that a node is ready.
+pub(crate) struct Probes<'a> {
+    pub(crate) dialer: &'a Dialer,
+    /// The node's log, and the offset at which the output of this start begins.
+    pub(crate) log: Option<(&'a NodeLog, u64)>,
+    pub(crate) commands: Option<&'a dyn Commands>,
+}
 
 /// Why a node did not become ready.
 pub(crate) enum StartFailure {
@@ -49,7 +62,7 @@ impl StartFailure {
 /// `ended` resolves to a description of the node's exit.
 pub(crate) async fn until_ready(
     spec: &NodeSpec,
-    dialer: &Dialer,
+    probes: Probes<'_>,
     clock: RunClock,
     line: &mut oneshot::Receiver<String>,
     ended: impl Future<Output = String>,
@@ -63,6 +76,32 @@ pub(crate) async fn until_ready(
                 // The output ended without the line. Either the exit or the timeout will be reported.
                 Err(_) => std::future::pending().await,
             },
+            Ready::Log(text) => {
+                last_error =
+                    format!(" (its output lacks `{text}`; a program may buffer output that goes to no terminal)");
+                let Some((log, mut offset)) = probes.log else {
+                    return std::future::pending().await;
+                };
+                while !log.search(text, &mut offset) {
+                    clock.sleep(POLL_INTERVAL).await;
+                }
+                None
+            }
+            Ready::Command(process) => {
+                let Some(commands) = probes.commands else {
+                    return std::future::pending().await;
+                };
+                let command = ExecSpec {
+                    name: "ready",
+                    process: (**process).clone(),
+                    timeout: COMMAND_TIMEOUT,
+                };
+                while let Err(error) = commands.exec(&command).await {
+                    last_error = format!(" (last readiness check: {error})");
+                    clock.sleep(COMMAND_INTERVAL).await;
+                }
+                None
+            }
             Ready::Check(check) => {
                 while let Err(error) = check.attempt().await {
                     last_error = format!(" (last readiness check: {error})");
@@ -71,7 +110,7 @@ pub(crate) async fn until_ready(
                 None
             }
             Ready::Tcp(address) => {
-                while !matches!(connect(*address, dialer, clock).await, ConnectOutcome::Accepted) {
+                while !matches!(connect(*address, probes.dialer, clock).await, ConnectOutcome::Accepted) {
                     clock.sleep(POLL_INTERVAL).await;
                 }
                 None

@@ -23,6 +23,8 @@ pub enum Effect {
     Duplicated,
     /// Answered with a TCP reset.
     Reset,
+    /// Delivered, and then reset instead of being answered.
+    Unanswered,
 }
 
 impl Effect {
@@ -36,6 +38,7 @@ impl Effect {
             (Self::Reordered, rule.reorder_percent > 0),
             (Self::Duplicated, rule.duplicate_percent > 0),
             (Self::Reset, rule.reset || rule.connections_max.is_some()),
+            (Self::Unanswered, rule.drop_reply.is_some()),
         ];
         all.into_iter().filter_map(|(effect, has)| has.then_some(effect))
     }

@@ -18,6 +18,7 @@ const EXAMPLES: &str = "\
 Examples:
   firedrill new my-drill                           writes my-drill.yaml
   firedrill new --system nats                      writes nats-drill.yaml; see `firedrill list presets`
+  firedrill new --app patroni shop                 writes shop.yaml, for your application on that preset
   firedrill new --driver python chat               writes chat.yaml and chat_driver.py
   firedrill new --kind command --out drills/db.yaml db-drill
 An existing file is never overwritten.";
@@ -26,12 +27,15 @@ An existing file is never overwritten.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// The scenario's name: lower-case letters, digits and dashes; defaults to PRESET-drill or pubsub
-    #[arg(required_unless_present_any = ["system", "driver"])]
+    /// The scenario's name: lower-case letters, digits and dashes; defaults to PRESET-drill, app-on-PRESET or pubsub
+    #[arg(required_unless_present_any = ["system", "driver", "app"])]
     name: Option<String>,
     /// Start from a built-in system, such as nats
     #[arg(long, value_name = "PRESET", conflicts_with = "kind", value_parser = Preset::named)]
     system: Option<&'static Preset>,
+    /// Start from your own application, which depends on a built-in system such as patroni
+    #[arg(long, value_name = "PRESET", conflicts_with_all = ["kind", "system", "driver"], value_parser = Preset::named)]
+    app: Option<&'static Preset>,
     /// Also write a driver in this language, beside the scenario
     #[arg(long, value_enum, value_name = "LANGUAGE", conflicts_with_all = ["kind", "system"])]
     driver: Option<Language>,
@@ -63,6 +67,7 @@ enum Language {
 const MESSAGING: &str = include_str!("templates/messaging.yaml");
 const COMMAND: &str = include_str!("templates/command.yaml");
 const PRESET: &str = include_str!("templates/preset.yaml");
+const APPLICATION: &str = include_str!("templates/application.yaml");
 const SESSIONS: &str = include_str!("templates/sessions.yaml");
 const PYTHON_DRIVER: &str = include_str!("templates/pubsub_driver.py");
 const PYTHON_SCENARIO: &str = include_str!("templates/pubsub_driver.yaml");
@@ -80,7 +85,11 @@ pub(crate) fn template(kind: Kind, name: &str) -> String {
 
 pub(crate) fn main(args: &Args) -> Ended {
     let default_name = args.system.map(|preset| format!("{}-drill", preset.name));
-    let name = args.name.clone().or(default_name);
+    let name = args
+        .name
+        .clone()
+        .or(default_name)
+        .or(args.app.map(|preset| format!("app-on-{}", preset.name)));
     let name = name.unwrap_or_else(|| "pubsub".to_owned());
     name.parse::<Name>().or_exit(Exit::Usage)?;
     let path = args.out.clone().unwrap_or_else(|| format!("{name}.yaml").into());
@@ -91,13 +100,43 @@ pub(crate) fn main(args: &Args) -> Ended {
         Some(preset) => {
             let promotion = if preset.name == "postgres" { PROMOTION } else { "" };
             let text = if preset.has_sessions() { SESSIONS } else { PRESET }.replace("PROMOTION", promotion);
+            let text = match preset.name {
+                // A proxy has no leader, and Patroni needs up to 30 s to replace its own.
+                "haproxy" | "pgbouncer" => text
+                    .replace("kill: leader", "kill: db.leader")
+                    .replace("15s", "45s")
+                    .replace("14s", "44s"),
+                // It takes few messages per second.
+                "synapse" => text
+                    .replace("users: 100", "users: 4")
+                    .replace("100/s", "6/s")
+                    .replace("    probe: 20/s\n", ""),
+                _ => text,
+            };
             text.replace("NAME", &name).replace("PRESET", preset.name)
         }
-        None => template(args.kind, &name),
+        None => match args.app {
+            Some(preset) => application(&name, preset)?,
+            None => template(args.kind, &name),
+        },
     };
     create_all(&[(&path, &text)])?;
     out(&format!("next: firedrill plan {}\n", path.display()));
     Ok(Exit::Pass)
+}
+
+fn application(name: &str, preset: &Preset) -> Ended<String> {
+    let alone = firedrill::scenario::system_alone(preset.name)
+        .or_exit(Exit::Internal)?
+        .scenario;
+    if alone.systems.is_some() || alone.system.is_none_or(|it| it.command().is_none()) {
+        let name = preset.name;
+        return crate::error::fail(
+            Exit::Usage,
+            format!("`{name}` is an application or a proxy itself; name a database or a broker"),
+        );
+    }
+    Ok(APPLICATION.replace("NAME", name).replace("PRESET", preset.name))
 }
 
 fn with_python_driver(name: &str, path: &Path) -> Ended {

@@ -136,6 +136,8 @@ impl fmt::Debug for ResolvedFault {
 pub(crate) struct Shared {
     pub(crate) nodes: Nodes,
     pub(crate) network: Network,
+    /// Set if other systems are on the same network.
+    pub(crate) neighbours: Option<crate::SharedNetwork>,
     pub(crate) journal: Journal,
     pub(crate) streams: RngStreams,
     pub(crate) active: Mutex<BTreeMap<String, Arc<ActiveFault>>>,

@@ -27,6 +27,7 @@ mod procedure;
 mod process;
 mod registry;
 mod resolve;
+mod shared_network;
 mod spec;
 mod spec_error;
 #[cfg(test)]
@@ -58,7 +59,8 @@ pub use pod::*;
 pub use procedure::{PodStep, ProcedureStep};
 pub use process::*;
 pub use registry::{FaultSpec, RegisteredFault, all, find};
-pub use resolve::ResolveContext;
+pub use resolve::{OtherSystems, ResolveContext};
+pub use shared_network::{SharedNetwork, SystemStates};
 pub use spec::{FaultGroup, FaultKind, FaultKindInfo, Impact, Variant};
 pub use spec_error::SpecError;
 pub use toggle::Toggle;

@@ -1,12 +1,19 @@
 //! The registry of fault kinds, and [`FaultSpec`], which holds a fault of any registered kind.
 
-use std::{any::Any, collections::BTreeSet, fmt, sync::Arc, sync::LazyLock, time::Duration};
+use std::{
+    any::Any,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+    sync::LazyLock,
+    time::Duration,
+};
 
 use firedrill_backend::{Capability, Plane};
 use firedrill_core::{
     base::{SettingsError, did_you_mean, parse_settings},
     registry::{inventory, merge},
-    target::{self, Topology},
+    target::{self, SystemTarget, Target, Topology},
 };
 use firedrill_system::capability;
 use schemars::{Schema, SchemaGenerator};
@@ -105,9 +112,6 @@ impl<K: FaultKind> AnyFault for K {
         serde_json::to_value(self).map(without_nulls)
     }
     fn check(&self, topology: &Topology) -> Result<(), SpecError> {
-        self.targets()
-            .into_iter()
-            .try_for_each(|it| target::check(it, topology))?;
         FaultKind::check(self, topology)
     }
     fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
@@ -153,6 +157,7 @@ pub struct FaultSpec {
     pub(crate) label: Option<&'static str>,
     needs: BTreeSet<Capability>,
     plane: Option<Plane>,
+    targets: Vec<Target>,
     procedure: Vec<ProcedureStep>,
     duration: Option<Duration>,
     bursts: u32,
@@ -166,6 +171,7 @@ impl<K: FaultKind> From<K> for FaultSpec {
             label: K::LABEL,
             needs: needs(&fault),
             plane: fault.plane(),
+            targets: fault.targets().into_iter().cloned().collect(),
             procedure: fault.procedure(),
             duration: fault.duration(),
             bursts: fault.bursts(),
@@ -199,12 +205,69 @@ impl FaultSpec {
         self.get::<K>().is_some()
     }
 
-    /// Validates the parameters before the run.
+    /// Validates the parameters before the run, for a system that is alone.
     ///
     /// # Errors
     /// Returns the invalid value and a remedy.
     pub fn check(&self, topology: &Topology) -> Result<(), SpecError> {
+        self.targets.iter().try_for_each(|it| target::check(it, topology))?;
         self.fault.check(topology)
+    }
+
+    /// Validates the parameters for the system called `own`. The targets may name any of `systems`, which include `own`.
+    ///
+    /// # Errors
+    /// Returns the invalid value and a remedy.
+    pub fn check_among(&self, own: &str, systems: &BTreeMap<String, Topology>) -> Result<(), SpecError> {
+        let unknown = || SpecError::Invalid(format!("there is no system `{own}`"));
+        let topology = systems.get(own).ok_or_else(unknown)?;
+        for target in &self.targets {
+            match target {
+                Target::System(target) => target.check(systems)?,
+                own => target::check(own, topology)?,
+            }
+        }
+        let (kind, can_cross) = (self.kind(), self.plane == Some(Plane::Peer) || self.is::<crate::Dns>());
+        if let Some(other) = self.system_targets().find(|it| it.system != own && !can_cross) {
+            let remedy = match self.plane {
+                Some(plane) if kind != "connections" => format!("remove `plane: {}`, or set", plane.name()),
+                _ => "set".to_owned(),
+            };
+            return SpecError::invalid(format!(
+                "this `{kind}` acts on the system `{own}` alone, but `{other}` is in another; {remedy} `system: {}`",
+                other.system
+            ));
+        }
+        self.fault.check(topology)
+    }
+
+    /// Returns the targets that name a system, such as `db.leader`.
+    pub fn system_targets(&self) -> impl Iterator<Item = &SystemTarget> {
+        self.targets.iter().filter_map(|target| match target {
+            Target::System(target) => Some(target),
+            _ => None,
+        })
+    }
+
+    /// Returns the system of the first target, if every target names its system. The fault belongs to that system unless its
+    /// step names one.
+    #[must_use]
+    pub fn implied_system(&self) -> Option<&str> {
+        let first = self.system_targets().next()?;
+        (self.system_targets().count() == self.targets.len()).then_some(&first.system)
+    }
+
+    /// Returns whether a target names a system other than `own`.
+    #[must_use]
+    pub fn crosses_from(&self, own: &str) -> bool {
+        self.system_targets().any(|it| it.system != own)
+    }
+
+    /// Returns whether the nodes of `system` must report their roles, if the fault belongs to the system `own`.
+    #[must_use]
+    pub fn observes(&self, system: &str, own: &str) -> bool {
+        let needs_roles = |it: &SystemTarget| it.system == system && target::needs_observation(&it.nodes);
+        (system == own && self.needs.contains(&capability::OBSERVE)) || self.system_targets().any(needs_roles)
     }
 
     pub(crate) fn resolve(&self, context: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {

@@ -9,7 +9,7 @@ use firedrill_core::{
 };
 use rand_chacha::ChaCha8Rng;
 
-use crate::{footprint::Footprint, spec_error::SpecError};
+use crate::{footprint::Footprint, shared_network::SystemStates, spec_error::SpecError};
 
 /// The cluster state used to resolve a fault's targets.
 #[derive(Debug)]
@@ -24,8 +24,20 @@ pub struct ResolveContext<'a> {
     pub running: &'a BTreeSet<NodeName>,
     /// Links that are open.
     pub links: &'a [LinkId],
+    /// Set if the fault names another system.
+    pub others: Option<OtherSystems<'a>>,
     /// The fault's own random stream.
     pub rng: &'a mut ChaCha8Rng,
+}
+
+/// The systems that a fault between systems can name. Such a fault knows all nodes and links by their qualified names, such as
+/// `n1.db`.
+#[derive(Clone, Copy, Debug)]
+pub struct OtherSystems<'a> {
+    /// The name of the system that the fault belongs to.
+    pub own: &'a str,
+    /// The state of the others.
+    pub states: &'a SystemStates,
 }
 
 impl ResolveContext<'_> {
@@ -34,7 +46,22 @@ impl ResolveContext<'_> {
     /// # Errors
     /// Fails if the target does not exist, or needs a leader and there is none.
     pub fn nodes(&mut self, target: &Target) -> Result<Vec<NodeName>, SpecError> {
-        Ok(target::resolve(target, self.topology, self.statuses, self.rng)?)
+        let (system, target) = match target {
+            Target::System(it) => (Some(it.system.as_str()), &*it.nodes),
+            own => (None, own),
+        };
+        let other = self
+            .others
+            .and_then(|it| it.states.get(system.filter(|name| *name != it.own)?));
+        let (topology, statuses) = other.map_or((self.topology, self.statuses), |it| (&it.0, &it.1));
+        let nodes = target::resolve(target, topology, statuses, self.rng)?;
+        Ok(nodes.iter().map(|node| self.name_of(node, system)).collect())
+    }
+
+    /// Returns the name by which the fault knows a node of `system`, which defaults to its own.
+    fn name_of(&self, node: &str, system: Option<&str>) -> NodeName {
+        let qualify = |it: OtherSystems<'_>| target::qualified(node, system.unwrap_or(it.own));
+        self.others.map_or_else(|| node.to_owned(), qualify)
     }
 
     /// Returns the nodes of `target`, plus the gateways if it is a zone. Used by process and network faults; data moves
@@ -51,7 +78,11 @@ impl ResolveContext<'_> {
     /// Returns all nodes.
     #[must_use]
     pub fn all_nodes(&self) -> Vec<NodeName> {
-        self.topology.nodes.iter().map(|node| node.name.clone()).collect()
+        self.topology
+            .nodes
+            .iter()
+            .map(|node| self.name_of(&node.name, None))
+            .collect()
     }
 
     /// Returns the footprint of a fault on the running nodes and gateways of `target`, which affects clients only

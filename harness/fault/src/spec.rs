@@ -101,8 +101,9 @@ pub struct Variant {
     pub impact: Impact,
     /// How early and often it is drawn: 1 if it rarely does harm, up to 8.
     pub weight: u32,
-    /// The parameters in YAML. `$node` stands for a target of one node, `$nodes` for any target, and `$spare` for a
-    /// spare's name. The search skips a variant that a system does not accept.
+    /// The parameters in YAML. `$node` stands for a target of one node, `$nodes` for any target, `$spare` for a
+    /// spare's name, and `$dependency` for a system in `depends_on`.
+    /// The search skips a variant that a system does not accept.
     pub parameters: &'static str,
 }
 

@@ -41,7 +41,11 @@ fn fault_kinds_have_unique_names_and_valid_examples() {
         let spec = parse(info.example);
         assert_eq!(spec.kind(), info.name);
         for variant in info.variants {
-            let parameters = variant.parameters.replace("$nodes", "all").replace("$node", "leader");
+            let parameters = variant
+                .parameters
+                .replace("$nodes", "all")
+                .replace("$node", "leader")
+                .replace("$dependency", "all");
             parse(&format!("{}: {parameters}", info.name));
         }
         assert_eq!(spec.check(&topology()), Ok(()), "{}", info.name);
@@ -329,6 +333,7 @@ fn bridge_and_ring_leave_each_node_a_majority() {
             statuses: &[].into(),
             running: &[].into(),
             links,
+            others: None,
             rng,
         };
         let cut = parse(&format!("partition: {{ {shape} }}"))

@@ -37,14 +37,14 @@ pub use capabilities::{
 pub use clients::{ClientKind, TlsSpec};
 pub use command::{
     Command, ambiguous_port, loopback_isolation, missing, missing_driver, missing_for_clock_faults, needs_namespaces,
-    start_driver_alone, why_not_isolated,
+    prepare_network, start_driver_alone, why_not_isolated,
 };
 pub use error::{SystemError, Unsupported};
 pub use health::wait_until_healthy;
 pub use operator::{Hook, HookCall, Operator};
 pub use spec::{
     CommandSpec, DiskKind, DriverNetwork, GuaranteeEntry, INITIAL_RELEASE, Isolation, Lifecycle, Operations, Ready,
-    RegisteredSpec, Release, Role, SystemKind, SystemSpec,
+    RegisteredSpec, Release, Restart, Role, SystemKind, SystemSpec,
 };
 
 use firedrill_backend::{Backend, Capability, NodeSpec};

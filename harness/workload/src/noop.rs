@@ -1,4 +1,4 @@
-//! A placeholder workload for a system that has no clients yet.
+//! A placeholder workload for a system that has no clients.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,9 +17,7 @@ impl Workload for NoopWorkload {
     }
 
     async fn start(&mut self) -> Result<(), WorkloadError> {
-        Err(WorkloadError::Invalid(
-            "cannot start sending: the system has no clients".to_owned(),
-        ))
+        Ok(())
     }
 
     fn progress(&self) -> Progress {

@@ -114,14 +114,14 @@ pub enum ReadMode {
 pub struct RequestSpec {
     /// Number of sessions that the requests are spread over. Defaults to 8.
     pub sessions: u32,
-    /// http: the request path. Defaults to `/`. grpc_health: the service to check. Defaults to the whole server.
+    /// http, websocket: the request path. Defaults to `/`. grpc_health: the service to check. Defaults to the whole server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
     /// http: the method, in upper case. Defaults to GET. A method that is not idempotent, such as POST, is not retried
     /// after an unknown outcome.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
-    /// http: header values by name. They are stored with the run, so use test credentials.
+    /// http, websocket: header values by name. They are stored with the run, so use test credentials.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub headers: Option<BTreeMap<String, String>>,
     /// http: the body, as text. `Content-Type` defaults to `application/json`.
@@ -130,17 +130,18 @@ pub struct RequestSpec {
     /// http: the status code, or list of codes, that counts as success. Defaults to any 2xx.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<ExpectedStatus>,
-    /// tcp: the text to send after connecting. Defaults to nothing.
+    /// tcp: the text to send after connecting. Defaults to nothing. websocket: the message. It must contain `{id}`, which becomes
+    /// a new 12-digit number each time; the reply is the first message that contains that number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub send: Option<String>,
     /// tcp: the required prefix of the response. By default, any response or a closed connection counts as success.
-    /// http: the required prefix of the response's body.
+    /// http, websocket: the required prefix of the response's body.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expect: Option<String>,
-    /// http: text that the response's body must contain.
+    /// http, websocket: text that the response's body must contain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub contains: Option<String>,
-    /// http: text that the response's body must not contain, such as `"errors"`.
+    /// http, websocket: text that the response's body must not contain, such as `"errors"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub excludes: Option<String>,
     /// http: for a response that never ends, such as an event stream. The request succeeds and is closed as soon as the
@@ -148,7 +149,8 @@ pub struct RequestSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream: Option<bool>,
     /// http: the number of connections to open to each node before the load starts. Those that the load does not need
-    /// stay idle. By default, connections are opened as they are needed.
+    /// stay idle. By default, connections are opened as they are needed. websocket: the number of
+    /// connections to each node, which take turns. Defaults to 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connections: Option<u32>,
     /// Starts the name of every log and fence of a put load. It keeps runs apart on a store that outlives them. The controller

@@ -185,6 +185,16 @@ fn check_traffic(history: &History, problems: &mut Vec<String>) {
             let Some((from, to)) = history.phases.window(phase, history.ended) else {
                 continue;
             };
+            // The effect of a fault that is over in an instant, such as a moved name, shows only afterwards.
+            let are_instant = history
+                .faults
+                .iter()
+                .all(|it| it.effective.is_some() && it.healed == it.effective);
+            let to = if phase == Phase::Disturb && are_instant {
+                history.load_end()
+            } else {
+                to
+            };
             // Without faults, the disturb phase only leads into settling.
             if from == to || (phase == Phase::Disturb && history.faults.is_empty()) {
                 continue;

@@ -171,6 +171,7 @@ impl HistoryBuilder {
             let affected_by = others.filter(|it| *it != planned.name && !is_independent(it)).collect();
             let (system, _) = builder.system(&planned.name);
             system.affected_by = affected_by;
+            (system.depends_on, system.restarts) = (planned.depends_on, planned.restarts);
             (system.kind, system.guarantee) = (planned.kind, planned.guarantee);
         }
         builder

@@ -67,6 +67,10 @@ pub struct SystemView {
     pub guarantee: Option<Guarantee>,
     /// The other systems whose faults can cause an outage of this one.
     pub affected_by: BTreeSet<String>,
+    /// The systems that it depends on. Their faults may affect all its clients.
+    pub depends_on: Vec<String>,
+    /// Whether a node that exits by itself is started again.
+    pub restarts: bool,
     /// The health checks of each node that had any.
     pub health: BTreeMap<String, NodeHealth>,
     /// The first item id that more than one operation uses, which indicates a generator bug.

@@ -66,7 +66,7 @@ impl PeerLinks {
             let supported = |effect| match effect {
                 Effect::Blocked | Effect::Lost => !rule.reject,
                 Effect::Delayed | Effect::Throttled => N::SHAPES,
-                Effect::Reordered | Effect::Duplicated | Effect::Reset => false,
+                Effect::Reordered | Effect::Duplicated | Effect::Reset | Effect::Unanswered => false,
             };
             Effect::of(&rule).all(supported)
         };
@@ -360,7 +360,10 @@ fn check_links_exist<'a, N: NodeNetwork>(
     mut requested: impl Iterator<Item = &'a LinkId>,
 ) -> Result<(), BackendError> {
     let links = PeerLinks::links(nodes);
+    // Packets pass in both directions, so it does not matter which end a link names first.
+    let exists =
+        |link: &LinkId| links.contains(link) || links.contains(&LinkId::between(&link.to, &link.from.to_string()));
     requested
-        .find(|link| !links.contains(link))
+        .find(|link| !exists(link))
         .map_or(Ok(()), |link| Err(BackendError::UnknownLink(link.clone())))
 }

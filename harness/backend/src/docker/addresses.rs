@@ -11,7 +11,7 @@ use std::{
 
 use bollard::{
     Docker,
-    models::{HostConfig, NetworkConnectRequest, NetworkCreateRequest},
+    models::{EndpointSettings, HostConfig, NetworkConnectRequest, NetworkCreateRequest},
     query_parameters::{InspectContainerOptions, InspectNetworkOptions},
 };
 use testcontainers::ImageExt as _;
@@ -109,10 +109,12 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
+    /// Other nodes reach the holder by each host name in `aliases`.
     pub(super) async fn create_holder(
         containers: &Containers,
         networks: &Networks,
         node: &str,
+        aliases: Vec<String>,
     ) -> Result<Self, BackendError> {
         let what = format!("create the container that holds the addresses of node `{node}`");
         let mut image = containers.image(&image::base()).await?.image;
@@ -129,7 +131,10 @@ impl Addresses {
         // A request has only one network.
         let connect = NetworkConnectRequest {
             container: id.to_owned(),
-            endpoint_config: None,
+            endpoint_config: Some(EndpointSettings {
+                aliases: Some(aliases),
+                ..EndpointSettings::default()
+            }),
         };
         let connected = docker.connect_network(&networks.nodes.name, connect).await;
         connected.map_err(failed(&*what))?;

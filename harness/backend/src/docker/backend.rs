@@ -38,9 +38,9 @@ use crate::{
     exec::{ExecSpec, empty_directory},
     journal::JournalAction,
     link_net::LinkNet,
-    node_log::NodeLog,
     otel_env,
     ready::StartFailure,
+    shared::system_of,
 };
 
 /// Listen address of client links. Clients run inside the harness.
@@ -195,7 +195,10 @@ impl DockerBackend {
         let mut all = self.addresses.lock().await;
         if !all.contains_key(node) {
             let (containers, networks, name) = (self.containers.clone(), self.networks.clone(), node.to_owned());
-            let create_holder = async move { Addresses::create_holder(&containers, &networks, &name).await };
+            // The name of a system leads to its first node.
+            let system = system_of(node).filter(|it| all.keys().all(|other| system_of(other) != Some(it)));
+            let aliases = [Some(node), system].into_iter().flatten().map(str::to_owned).collect();
+            let create_holder = async move { Addresses::create_holder(&containers, &networks, &name, aliases).await };
             let holder = self.run_uncancelled(create_holder).await?;
             let mut node_by_ip = lock(&self.node_by_ip);
             for address in [holder.on_clients, holder.on_nodes] {
@@ -238,9 +241,9 @@ impl DockerBackend {
             addresses,
             limits,
             stopped: self.containers.get(&spec.name).filter(|_| restarts),
-            log: NodeLog::new(&self.config.logs, &spec.name).map_err(BackendError::os(&what))?,
-            clock: self.config.clock,
+            log: self.config.log(&spec.name).map_err(BackendError::os(&what))?,
             events: self.events.clone(),
+            config: self.config.clone(),
         };
         let launched = self.run_uncancelled(launch.run(what)).await?;
         let known = Node::Known {
@@ -330,7 +333,7 @@ impl Backend for DockerBackend {
                 "the backend was torn down during the start".to_owned(),
             ))
         } else {
-            launched.until_ready(node, &self.net.dialer(&node.name)).await
+            launched.until_ready(node, &self.net.dialer(&node.name), self).await
         };
         match ready {
             Ok((ready, line)) => Ok(Started {
@@ -443,6 +446,10 @@ impl Network for DockerBackend {
         Ok(())
     }
 
+    fn host_name(&self, node: &str) -> Option<String> {
+        Some(node.to_owned())
+    }
+
     async fn reserve(&self, node: &str, planes: &[Plane]) -> Result<Vec<SocketAddr>, BackendError> {
         Ok(self.addresses(node, planes).await?.0)
     }
@@ -503,7 +510,7 @@ impl Links for DockerBackend {
 #[async_trait]
 impl Commands for DockerBackend {
     async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
-        let log = command.log(&self.config.logs);
+        let log = command.log(&self.config);
         let exec = Exec {
             containers: self.containers.clone(),
             command: command.clone(),

@@ -143,6 +143,13 @@ impl Project {
     pub(super) async fn down(self) -> Vec<String> {
         // Lets services close data from `use_existing` cleanly. Removal kills any that are still running.
         let _ = self.call(None, &["stop", "--timeout", "5"], STOP_TIMEOUT).await;
+        // Services that are not nodes have no log of their own.
+        if let Ok(output) = self
+            .call(None, &["logs", "--no-color", "--timestamps"], QUERY_TIMEOUT)
+            .await
+        {
+            let _ = std::fs::write(Path::new(&self.overrides).with_file_name("compose.log"), output);
+        }
         let left = take_down(&self.name, Path::new(&self.file), self.clock).await;
         if left.is_empty() {
             guard::settle(&self.journal, self.undo).await;

@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io::Write as _,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::Path,
     sync::{Arc, Mutex, atomic::Ordering},
@@ -33,9 +34,15 @@ use super::{
 };
 use crate::{
     Backend, BackendConfig, BackendError, Bypass, Direction, ExistingContainers, Limits, LinkId, LinkRule, Links,
-    MixedLinks, Network, NodeLimits, NodeSignal, NodeSpec, Plane, ProbeResult, SignalEvidence, Started, TearDownReport,
-    Traffic, connect::Dialer, direct_links::PeerLinks, docker_api::engine, info::CleanupReport, journal::JournalAction,
-    link_net::LinkNet, ready::until_ready,
+    MixedLinks, Network, NodeLimits, NodeSignal, NodeSpec, Plane, ProbeResult, Ready, ReadyCheck, SignalEvidence,
+    Started, TearDownReport, Traffic,
+    connect::Dialer,
+    direct_links::PeerLinks,
+    docker_api::engine,
+    info::CleanupReport,
+    journal::JournalAction,
+    link_net::LinkNet,
+    ready::{Probes, until_ready},
 };
 
 /// Listen address of client links.
@@ -46,6 +53,8 @@ const DIRECT: &str = "direct";
 const EVENTS: usize = 1024;
 /// Interval between checks whether a container has restarted by itself.
 const RESTART_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval between two searches of a container's output for its readiness line.
+const LOG_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The current network state of each node, by name.
 type NodeNetworks = BTreeMap<String, NetworkState>;
@@ -97,6 +106,7 @@ impl ExistingBackend {
         if let Some(id) = lock(&self.selected).get(name) {
             return Ok(id.clone());
         }
+        let name = self.config.locate(name).1;
         let underscored = name.replace('-', "_");
         let project = self.project.lock().await;
         let attached = lock(&self.attached).as_ref().map(|it| it.name.clone());
@@ -126,9 +136,10 @@ impl ExistingBackend {
     }
 
     async fn find(&self, name: &str) -> Result<Arc<ExternalNode>, BackendError> {
+        let (system, node) = self.config.locate(name);
         let names = EventSource {
-            system: self.config.system.clone(),
-            node: name.to_owned(),
+            system: system.to_owned(),
+            node: node.to_owned(),
             events: self.events.clone(),
         };
         let id = self.container_of(name).await?;
@@ -159,7 +170,7 @@ impl ExistingBackend {
     /// Returns the end of a node's log if its project is about to be removed, and otherwise a hint on where to find it.
     async fn log(&self, name: &str, container: &str) -> String {
         match self.project.lock().await.as_ref() {
-            Some(project) => project.log(name).await,
+            Some(project) => project.log(self.config.locate(name).1).await,
             None => format!("see `docker logs {container}`"),
         }
     }
@@ -193,6 +204,14 @@ impl Backend for ExistingBackend {
             self.track(Arc::clone(&node));
         }
         node.external.set_stop_policy(spec.stop);
+        let spec = &match &spec.ready {
+            Ready::Log(text) => {
+                let earlier = if begun { node.external.output().await.len() } else { 0 };
+                let ready = log_check(node.external.clone(), text, earlier, self.config.clock);
+                NodeSpec { ready, ..spec.clone() }
+            }
+            _ => spec.clone(),
+        };
         let restarted_early = node.is_fault_undone().await;
         node.undo_fault().await?;
         if begun && node.external.has_ended() {
@@ -203,16 +222,14 @@ impl Backend for ExistingBackend {
         peer_links.enforce(&self.node_networks(), self.config.clock).await?;
         drop(peer_links);
         node.apply_deferred_limits().await?;
-        // The output of an external container is not captured, so no readiness line ever arrives.
+        // The output of an external container is not followed, so no readiness line ever arrives.
         let (_silent, mut line) = oneshot::channel();
-        let ready = until_ready(
-            spec,
-            &Dialer::default(),
-            self.config.clock,
-            &mut line,
-            container.until_ended(),
-        )
-        .await;
+        let probes = Probes {
+            dialer: &Dialer::default(),
+            log: None,
+            commands: None,
+        };
+        let ready = until_ready(spec, probes, self.config.clock, &mut line, container.until_ended()).await;
         let (ready, line) = match ready {
             Ok(ready) => ready,
             Err(failure) => return Err(failure.into_error(spec, self.log(&spec.name, &container.id).await, None)),
@@ -264,6 +281,12 @@ impl Backend for ExistingBackend {
         let project = self.project.lock().await.take();
         let mut left = Vec::new();
         for (name, node) in nodes {
+            if project.is_some() {
+                let output = node.external.output().await;
+                if let Err(error) = self.config.log(&name).and_then(|log| log.append()?.write_all(&output)) {
+                    tracing::warn!("failed to keep the output of {name}: {error}");
+                }
+            }
             // A container that is about to be removed need not be restored.
             if let Err(error) = node.release().await
                 && project.is_none()
@@ -404,6 +427,22 @@ impl Limits for ExistingBackend {
         let observed = self.node(node)?.limit(limits).await?;
         Ok(observed.unwrap_or_else(|| SignalEvidence::new(node, sent, sent, "it was not limited".to_owned())))
     }
+}
+
+/// Returns a readiness check for `text` in the output of `container`, after its first `earlier` bytes.
+fn log_check(container: ExternalContainer, text: &str, earlier: usize, clock: RunClock) -> Ready {
+    let text = text.to_owned();
+    Ready::Check(ReadyCheck::new(format!("log:{text}"), move || {
+        let (container, text) = (container.clone(), text.clone());
+        async move {
+            let output = container.output().await;
+            if memchr::memmem::find(output.get(earlier..).unwrap_or_default(), text.as_bytes()).is_some() {
+                return Ok(());
+            }
+            clock.sleep(LOG_INTERVAL).await;
+            Err(format!("its output lacks `{text}`").into())
+        }
+    }))
 }
 
 /// Undoes the container changes of a harness that has died, unless its guard already did. A project precedes the faults

@@ -31,6 +31,8 @@ use crate::{
     link_net::LinkNet,
 };
 
+/// The most of a container's output that is read.
+const OUTPUT_BYTES_MAX: usize = 256 << 20;
 /// System name used for external containers in events and errors.
 const SYSTEM: &str = "theirs";
 
@@ -167,6 +169,17 @@ impl ExternalContainer {
             now: Arc::new(Mutex::new(now)),
             lookup: Arc::default(),
         })
+    }
+
+    /// Returns what the container has written since it was created, up to [`OUTPUT_BYTES_MAX`].
+    pub(super) async fn output(&self) -> Vec<u8> {
+        let (mut chunks, mut output) = (super::output::so_far(&self.docker, &self.id), Vec::new());
+        while output.len() < OUTPUT_BYTES_MAX
+            && let Some(Ok(chunk)) = tokio_stream::StreamExt::next(&mut chunks).await
+        {
+            output.extend(chunk.into_bytes());
+        }
+        output
     }
 
     /// Returns how the container is shut down gracefully.

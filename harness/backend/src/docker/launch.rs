@@ -6,10 +6,7 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bollard::models::HostConfig;
-use firedrill_core::{
-    base::{Nanos, RunClock},
-    history::ProcessEvent,
-};
+use firedrill_core::{base::Nanos, history::ProcessEvent};
 use testcontainers::{
     ContainerRequest, ImageExt as _,
     core::{AccessMode, Mount, RawContainer},
@@ -22,14 +19,14 @@ use super::{
     output::{self, Output},
 };
 use crate::{
-    BackendError, NodeLimits, NodeSpec,
+    BackendConfig, BackendError, Commands, NodeLimits, NodeSpec,
     connect::Dialer,
     docker_api::{
         engine::{self, failed},
         managed::{Containers, Handle, RunImage},
     },
     node_log::NodeLog,
-    ready::{StartFailure, until_ready},
+    ready::{Probes, StartFailure, until_ready},
 };
 
 /// Maximum wait for the exit of a node that may be the reason why its image's conditions failed.
@@ -47,7 +44,7 @@ pub(super) struct Launch {
     /// The node's stopped container, if that is to be started again.
     pub(super) stopped: Option<Handle>,
     pub(super) log: NodeLog,
-    pub(super) clock: RunClock,
+    pub(super) config: BackendConfig,
     pub(super) events: broadcast::Sender<ProcessEvent>,
 }
 
@@ -67,7 +64,7 @@ impl Launch {
     /// Starts the container, without waiting for readiness. `what` describes the action in errors.
     pub(super) async fn run(self, what: String) -> Result<Launched, BackendError> {
         let (docker, name) = (&self.containers.docker, &*self.spec.name);
-        let (at, log_from) = (self.clock.now(), self.log.len());
+        let (at, log_from) = (self.config.clock.now(), self.log.len());
         let (handle, stream) = match &self.stopped {
             Some(handle) => (Arc::clone(handle), self.restart(handle, &what).await?),
             None => {
@@ -78,8 +75,8 @@ impl Launch {
         };
         let watched = async {
             let output = output::follow(stream, &self.log, &self.spec.ready).map_err(BackendError::os(&what))?;
-            let (id, names) = (handle.id().to_owned(), (&*self.containers.owner.system, name));
-            let container = Container::watch(docker, id, names, (self.clock, at), self.events.clone()).await;
+            let (id, names) = (handle.id().to_owned(), self.config.locate(name));
+            let container = Container::watch(docker, id, names, (self.config.clock, at), self.events.clone()).await;
             Ok::<_, BackendError>((container.map_err(failed(&*what))?, output))
         };
         let watched = watched.await;
@@ -170,6 +167,7 @@ impl Launched {
         &mut self,
         spec: &NodeSpec,
         dialer: &Dialer,
+        commands: &dyn Commands,
     ) -> Result<(Nanos, Option<String>), StartFailure> {
         let (container, clock) = (&self.container, self.container.clock);
         let began = clock.now();
@@ -193,6 +191,11 @@ impl Launched {
             start_timeout: spec.start_timeout.saturating_sub(clock.now().since(began)),
             ..spec.clone()
         };
-        until_ready(&rest, dialer, clock, &mut self.output.line, container.until_ended()).await
+        let probes = Probes {
+            dialer,
+            log: Some((&self.log, self.log_from)),
+            commands: Some(commands),
+        };
+        until_ready(&rest, probes, clock, &mut self.output.line, container.until_ended()).await
     }
 }

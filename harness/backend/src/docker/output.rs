@@ -29,8 +29,17 @@ pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + S
 
 /// Returns all output of a container that was started once.
 pub(super) fn so_far_and_later(docker: &Docker, id: &str) -> Chunks {
+    logs(docker, id, true)
+}
+
+/// Returns the output of all starts of a container so far.
+pub(super) fn so_far(docker: &Docker, id: &str) -> Chunks {
+    logs(docker, id, false)
+}
+
+fn logs(docker: &Docker, id: &str, follow: bool) -> Chunks {
     let options = LogsOptions {
-        follow: true,
+        follow,
         stdout: true,
         stderr: true,
         tail: "all".to_owned(),

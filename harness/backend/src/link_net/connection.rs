@@ -66,6 +66,7 @@ pub(super) async fn serve(client: TcpStream, context: Context<'_>, mut resets: w
         clock: context.clock,
         rng: context.streams.stream(&format!("link:{}:{half}", context.name)),
         link: &context.halves[half],
+        reverse: &context.halves[1 - half],
         is_probe: context.is_probe,
     };
     let end = tokio::select! {

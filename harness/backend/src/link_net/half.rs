@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -11,7 +11,7 @@ use std::{
 use firedrill_core::base::{Nanos, RunClock, lock};
 use tokio::{sync::watch, task::AbortHandle};
 
-use crate::{Bypass, Count, Effect, LinkRule, Traffic};
+use crate::{Bypass, Count, Effect, LinkRule, ReplyDrop, Traffic};
 
 /// Shares the bandwidth of one direction among its connections. Each reserves the next free time slot, so none starves.
 /// Holds the end of the last reservation.
@@ -33,6 +33,8 @@ impl BandwidthSchedule {
 pub(super) struct Half {
     rule: Arc<watch::Sender<LinkRule>>,
     delivered: AtomicU64,
+    /// The requests that the current [`ReplyDrop`] has selected.
+    selected: AtomicU32,
     pub(super) traffic: Mutex<Traffic>,
     schedule: BandwidthSchedule,
     lease: Mutex<Option<AbortHandle>>,
@@ -48,7 +50,9 @@ impl Half {
         }
         // Discard reservations made under the previous bandwidth limit.
         self.schedule.0.store(0, Ordering::Relaxed);
-        self.rule.send_replace(rule);
+        if self.rule.send_replace(rule).drop_reply != rule.drop_reply {
+            self.selected.store(0, Ordering::Relaxed);
+        }
         if let Some(expires) = rule.expires {
             let sender = Arc::clone(&self.rule);
             let task = tokio::spawn(async move {
@@ -61,6 +65,14 @@ impl Half {
 
     pub(super) fn rule(&self) -> LinkRule {
         *self.rule.borrow()
+    }
+
+    /// Returns whether the limit of `rule` allows one more request to be selected, and counts that request.
+    pub(super) fn select_request(&self, rule: &ReplyDrop) -> bool {
+        let next = |count| (count < rule.limit).then(|| count + 1);
+        self.selected
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            .is_ok()
     }
 
     pub(super) fn count(&self, effect: Effect, count: Count) {

@@ -18,5 +18,5 @@ mod tests;
 
 pub(crate) use listener::accept_next;
 pub(crate) use net::BypassReport;
-pub use net::LinkNet;
+pub use net::{LinkNet, PROXIED_NODES_MAX};
 pub use shared_proxy::PeerResolver;

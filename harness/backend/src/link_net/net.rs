@@ -23,8 +23,10 @@ use crate::{
     connect::{Dialer, Shortcut},
 };
 
-/// Maximum links per backend: enough for every ordered pair of 64 nodes.
-const LINKS_MAX: usize = 4096;
+/// Maximum nodes whose links all have proxies.
+pub const PROXIED_NODES_MAX: usize = 64;
+/// Maximum links per backend: enough for every ordered pair of nodes, and for their clients.
+const LINKS_MAX: usize = PROXIED_NODES_MAX * PROXIED_NODES_MAX;
 /// Timeout for a probe of the fault-free control link.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -20,7 +20,7 @@ use socket2::SockRef;
 use tokio::{io::Interest, net::TcpStream, sync::watch};
 
 use super::half::Half;
-use crate::{Count, Effect, LinkRule, SLICES_PER_S};
+use crate::{Count, Effect, LinkRule, ReplyDrop, SLICES_PER_S, reply_drop::RequestScanner};
 
 /// Bytes per read.
 const READ_BYTES: usize = 64 * 1024;
@@ -43,6 +43,8 @@ pub(super) struct ConnState {
     reset: [bool; 2],
     /// This half has delivered its end-of-stream.
     ended: [bool; 2],
+    /// The next data of this half is the reply to a selected request.
+    drops_reply: [bool; 2],
 }
 
 /// How a connection ended.
@@ -64,6 +66,8 @@ pub(super) struct Pump<'a> {
     pub(super) clock: RunClock,
     pub(super) rng: ChaCha8Rng,
     pub(super) link: &'a Half,
+    /// The opposite direction.
+    pub(super) reverse: &'a Half,
     pub(super) is_probe: bool,
 }
 
@@ -122,6 +126,7 @@ impl Pump<'_> {
     /// Runs until the connection has ended in both directions.
     pub(super) async fn run(mut self) -> End {
         let mut state = self.conn.subscribe();
+        let mut requests = RequestScanner::default();
         let mut queue = Queue {
             pieces: VecDeque::new(),
             bytes: 0,
@@ -172,10 +177,28 @@ impl Pump<'_> {
                         self.link.count(Effect::Reset, Count::connections(1));
                         return End::Reset;
                     }
+                    if let Ok(count @ 1..) = read
+                        && BUFFER.with_borrow(|buffer| self.drops(&mut requests, &rule, &buffer[..count]))
+                    {
+                        return End::Reset;
+                    }
                     BUFFER.with_borrow(|buffer| self.took(&mut queue, &rule, read, buffer));
                 }
             }
         }
+    }
+
+    /// Returns whether `data` is a reply that must be dropped. If it is a selected request, tells the other half.
+    fn drops(&self, requests: &mut RequestScanner, rule: &LinkRule, data: &[u8]) -> bool {
+        if self.conn.borrow().drops_reply[self.half] && !rule.cut && self.reverse.rule().drop_reply.is_some() {
+            self.reverse.count(Effect::Unanswered, Count::connections(1));
+            return true;
+        }
+        let selects = |it: ReplyDrop| !self.is_probe && requests.selects(&it, data) && self.link.select_request(&it);
+        if rule.drop_reply.is_some_and(selects) {
+            self.conn.send_modify(|conn| conn.drops_reply[1 - self.half] = true);
+        }
+        false
     }
 
     /// Under a bandwidth limit, reserves a time slot for the next slice that is due.

@@ -5,8 +5,8 @@ use std::{
     ops::RangeInclusive,
 };
 
-/// Maximum nodes per system, and maximum groups of clients.
-pub(super) const NODES_MAX: usize = 32;
+/// Maximum nodes and groups of clients on one network. Each has a routing [`table`], and the kernel reserves those from 253.
+pub(super) const HOSTS_MAX: usize = 152;
 /// Length of the subnet prefix.
 pub(super) const PREFIX: u8 = 24;
 pub(super) const BROADCAST: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 255);
@@ -18,18 +18,19 @@ pub(super) const OUTSIDE: u8 = 0xff;
 pub(super) type Mac = [u8; 6];
 
 /// A host's position on the network, from 0. The nodes come first, and then the groups of clients.
-pub(super) type HostIndex = u8;
+pub(crate) type HostIndex = u8;
 /// A sender and a receiver.
 pub(super) type Pair = (HostIndex, HostIndex);
 
-pub(super) const fn ip(host: HostIndex) -> Ipv4Addr {
+pub(crate) const fn ip(host: HostIndex) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 0, 11 + host)
 }
 
 /// Returns a host's unique local and link-local addresses. Both end in the decimal digits of its number, from 1.
-pub(super) fn ipv6(host: HostIndex) -> [Ipv6Addr; 2] {
+pub(crate) fn ipv6(host: HostIndex) -> [Ipv6Addr; 2] {
     let number = u16::from(host) + 1;
-    [0xfd77, 0xfe80].map(|prefix| Ipv6Addr::new(prefix, 0, 0, 0, 0, 0, 0, number / 10 * 16 + number % 10))
+    let digits = number / 100 * 256 + number / 10 % 10 * 16 + number % 10;
+    [0xfd77, 0xfe80].map(|prefix| Ipv6Addr::new(prefix, 0, 0, 0, 0, 0, 0, digits))
 }
 
 /// Returns the address of a host's interface. The bridge delivers frames for it directly.

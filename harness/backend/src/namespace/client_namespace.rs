@@ -67,6 +67,7 @@ impl ClientNamespace {
     pub fn spawn(&self, command: &mut Command) -> io::Result<Child> {
         let (user, network): (Option<File>, File) = self.entry.user_and_network()?;
         let mounts = self.mounts.clone();
+        command.envs([super::ONE_ADDRESS_PER_NAME]);
         let enter = move || {
             if let Some(user) = &user {
                 setns(user, CloneFlags::CLONE_NEWUSER)?;

@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     ops::RangeInclusive,
     os::fd::{AsRawFd as _, FromRawFd as _, RawFd},
     sync::{Arc, Mutex, OnceLock, Weak},
@@ -19,7 +19,7 @@ use socket2::{SockAddr, SockAddrStorage, Socket, Type};
 use tokio::net::{TcpSocket, TcpStream};
 
 use super::{
-    addresses::{HostIndex, SWITCH_TABLE, ip, table},
+    addresses::{HostIndex, SWITCH_TABLE, ip, ipv6, table},
     holder::{Holder, SocketKind},
     netlink::{Netlink, Selector},
 };
@@ -143,13 +143,6 @@ impl ClientLink {
     /// The switch cannot do that, because it has not seen their sequence numbers.
     pub(super) fn reset(&self) -> io::Result<usize> {
         let own = lock(&self.sockets).clone();
-        // SAFETY: all zeros are a valid `sockaddr` of the family AF_UNSPEC.
-        let nowhere = unsafe {
-            SockAddr::new(
-                SockAddrStorage::zeroed(),
-                size_of::<libc::sockaddr>() as libc::socklen_t,
-            )
-        };
         let mut count = 0;
         for (descriptor, inode) in procfs::sockets_of(std::process::id()).filter(|it| own.get(&it.0) == Some(&it.1)) {
             // SAFETY: the call takes no pointers, and fails if the descriptor has been closed.
@@ -160,25 +153,46 @@ impl ClientLink {
             };
             // The descriptor may have been reused meanwhile.
             if fstat(&socket)?.st_ino == inode && socket.peer_addr().is_ok() {
-                // This aborts a TCP connection, and its owner gets ECONNRESET. See connect(2).
-                socket.connect(&nowhere)?;
+                abort(&socket)?;
                 count += 1;
             }
         }
         let programs = lock(&self.host.programs).clone();
         for program in programs.into_iter().filter(|it| it.is_alive()) {
             let pids = ProcessTable::read().descendants(program.pid);
-            for socket in pids.into_iter().chain([program.pid]).flat_map(pidfd::copy_sockets) {
-                let peer = socket.peer_addr().ok().and_then(|it| it.as_socket());
-                let is_on_link = |it: SocketAddr| it.ip() == ip(self.node) || it == self.listen;
-                if peer.is_some_and(is_on_link) && socket.r#type()? == Type::STREAM {
-                    socket.connect(&nowhere)?;
-                    count += 1;
-                }
-            }
+            let is_on_link = |it: SocketAddr| is_address_of(self.node, it.ip()) || it == self.listen;
+            count += reset_connections(pids.into_iter().chain([program.pid]), is_on_link)?;
         }
         Ok(count)
     }
+}
+
+/// Aborts a TCP connection. Its owner gets ECONNRESET. See connect(2).
+fn abort(socket: &Socket) -> io::Result<()> {
+    let length = size_of::<libc::sockaddr>() as libc::socklen_t;
+    // SAFETY: all zeros are a valid `sockaddr` of the family AF_UNSPEC.
+    socket.connect(&unsafe { SockAddr::new(SockAddrStorage::zeroed(), length) })
+}
+
+/// Returns whether `address` is one of the host's own, other than loopback.
+pub(super) fn is_address_of(host: HostIndex, address: IpAddr) -> bool {
+    address.to_canonical() == ip(host) || ipv6(host).iter().any(|it| address == *it)
+}
+
+/// Resets the TCP connections of the processes `pids` whose remote address `matches`, and returns their number. Blocks.
+pub(super) fn reset_connections(
+    pids: impl IntoIterator<Item = u32>,
+    matches: impl Fn(SocketAddr) -> bool,
+) -> io::Result<usize> {
+    let mut count = 0;
+    for socket in pids.into_iter().flat_map(pidfd::copy_sockets) {
+        let peer = socket.peer_addr().ok().and_then(|it| it.as_socket());
+        if peer.is_some_and(&matches) && socket.r#type()? == Type::STREAM {
+            abort(&socket)?;
+            count += 1;
+        }
+    }
+    Ok(count)
 }
 
 fn mark(node: HostIndex) -> u32 {

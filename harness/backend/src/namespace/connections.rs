@@ -1,11 +1,15 @@
-//! What the switch remembers about TCP connections while a rule is set. The number of ports bounds both tables.
+//! What the switch remembers about TCP connections while a rule is set. The number of ports bounds each table.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use etherparse::TcpSlice;
 use firedrill_core::base::Nanos;
 
 use super::{addresses::Pair, frame::Frame};
+use crate::{ReplyDrop, reply_drop::RequestScanner};
 
 /// The sender of an older SYN has probably given up.
 const SYN_AGE_MAX: Duration = Duration::from_secs(4);
@@ -73,5 +77,34 @@ impl Dropped {
     pub(super) fn take(&mut self, now: Nanos) -> impl Iterator<Item = Vec<u8>> + use<> {
         let frames = std::mem::take(&mut self.0).into_values();
         frames.filter_map(move |(expires, bytes)| expires.is_none_or(|at| now < at).then_some(bytes))
+    }
+}
+
+/// The requests on one path whose replies are to be dropped. Connections are keyed by the ports of a request.
+#[derive(Default)]
+pub(super) struct Requests {
+    scanners: BTreeMap<[u16; 2], RequestScanner>,
+    awaiting_reply: BTreeSet<[u16; 2]>,
+    selected: u32,
+}
+
+impl Requests {
+    /// Follows a segment that travels on the path.
+    pub(super) fn follow(&mut self, tcp: &TcpSlice<'_>, rule: &ReplyDrop) {
+        let ports = [tcp.source_port(), tcp.destination_port()];
+        if tcp.syn() || tcp.rst() {
+            self.scanners.remove(&ports);
+            self.awaiting_reply.remove(&ports);
+        } else if !tcp.payload().is_empty()
+            && self.selected < rule.limit
+            && self.scanners.entry(ports).or_default().selects(rule, tcp.payload())
+        {
+            self.selected += u32::from(self.awaiting_reply.insert(ports));
+        }
+    }
+
+    /// Returns whether a segment on the opposite path is the reply to a selected request, and then forgets that request.
+    pub(super) fn take_reply(&mut self, tcp: &TcpSlice<'_>) -> bool {
+        !tcp.payload().is_empty() && self.awaiting_reply.remove(&[tcp.destination_port(), tcp.source_port()])
     }
 }

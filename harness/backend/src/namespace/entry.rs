@@ -9,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use firedrill_core::target::split_qualified;
 use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, setns, unshare},
@@ -20,12 +21,11 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::names::RESOLVER_FILES;
 use crate::helper::Context as _;
 
 /// Where POSIX shared memory lives. The holder keeps its own files below it.
 pub(super) const SHM: &str = "/dev/shm";
-/// The files of /etc that a host can have its own copy of.
-pub(super) const RESOLVER_FILES: [&str; 3] = ["hosts", "resolv.conf", "nsswitch.conf"];
 /// Maximum entries of the host's /dev/shm that a node sees. Directories come first.
 const SHM_ENTRIES_MAX: usize = 4096;
 
@@ -65,7 +65,8 @@ impl NodeEntry {
         // Copy the host's current mounts, which include the node's FUSE disk.
         let new = CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS | CloneFlags::CLONE_NEWPID;
         unshare(new).to("create mount, UTS and PID namespaces")?;
-        sethostname(&self.name).to("set the host name")?;
+        let host_name = split_qualified(&self.name).map_or(&*self.name, |(node, _)| node);
+        sethostname(host_name).to("set the host name")?;
         stop_mount_propagation()?;
         self.mount_files(&files).to("mount /etc/hosts and /dev/shm")
     }

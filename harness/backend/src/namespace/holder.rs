@@ -23,8 +23,9 @@ use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
 
 use super::{
-    addresses::{HostIndex, NODES_MAX, ip},
+    addresses::{HOSTS_MAX, HostIndex},
     entry::{self, NodeEntry, SHM},
+    names::{Served, resolver_files},
     netlink::Netlink,
     wiring,
 };
@@ -60,9 +61,9 @@ pub(crate) struct Holder {
 
 impl Holder {
     /// Creates the namespaces. Also returns the switch's packet socket. Blocks.
-    pub(crate) fn start(spec: &IsolationSpec, uses_dns: bool) -> io::Result<(Self, Socket)> {
-        if spec.nodes.len().max(spec.clients.len()) > NODES_MAX {
-            let limit = format!("a system can have at most {NODES_MAX} nodes, and as many groups of clients");
+    pub(crate) fn start(spec: &IsolationSpec, served: Served) -> io::Result<(Self, Socket)> {
+        if spec.nodes.len() + spec.clients.len() > HOSTS_MAX {
+            let limit = format!("a network can have at most {HOSTS_MAX} nodes and groups of clients");
             return Err(io::Error::other(limit));
         }
         let (child, channel) = HOLDER.spawn(|command| {
@@ -75,7 +76,7 @@ impl Holder {
             entries: Vec::new(),
         };
         let mut switch;
-        (holder.entries, switch) = holder.call(&(spec, uses_dns))?;
+        (holder.entries, switch) = holder.call(&(spec, served))?;
         Ok((holder, switch.remove(0)))
     }
 
@@ -122,9 +123,9 @@ impl Drop for Holder {
 }
 
 fn main(channel: &Channel) -> io::Result<()> {
-    let (spec, uses_dns) = channel.receive()?;
+    let (spec, served) = channel.receive()?;
     let mut namespaces = Vec::new();
-    reply(channel, create(&spec, uses_dns, &mut namespaces))?;
+    reply(channel, create(&spec, served, &mut namespaces))?;
     loop {
         let (host, kind, count): (usize, SocketKind, usize) = channel.receive()?;
         let entered = setns(&namespaces[host], CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
@@ -153,7 +154,7 @@ fn open(kind: SocketKind) -> io::Result<Socket> {
 /// Creates everything, and stores each host's network namespace in `namespaces`, followed by the IPC namespaces.
 fn create(
     spec: &IsolationSpec,
-    uses_dns: bool,
+    served: Served,
     namespaces: &mut Vec<File>,
 ) -> io::Result<(Vec<NodeEntry>, Vec<Socket>)> {
     let own = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
@@ -168,7 +169,7 @@ fn create(
             .and_then(|()| fs::write("/proc/self/gid_map", format!("{gid} {gid} 1")))
             .to("map the user into its namespace")?;
     }
-    store_files(spec, uses_dns).to("mount a tmpfs")?;
+    store_files(spec, served).to("mount a tmpfs")?;
     let (switch, networks) = wiring::build(spec)?;
     *namespaces = networks;
     let mut entries = Vec::new();
@@ -188,36 +189,18 @@ fn create(
 }
 
 /// Mounts a tmpfs that only the holder sees, with each node's files for /etc and its shared memory directory.
-fn store_files(spec: &IsolationSpec, uses_dns: bool) -> io::Result<()> {
+fn store_files(spec: &IsolationSpec, served: Served) -> io::Result<()> {
     entry::stop_mount_propagation()?;
     mount(Some("tmpfs"), SHM, Some("tmpfs"), MsFlags::MS_NOSUID, None::<&str>)?;
     for name in &spec.nodes {
         let directory = entry::shm_directory(name);
         fs::create_dir(&directory)?;
         fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o1777))?;
-        for (file, content) in resolver_files(spec, name, uses_dns) {
+        for (file, content) in resolver_files(spec, name, served) {
             let path = entry::etc_file(name, file);
             fs::write(&path, content)?;
             fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
         }
     }
     Ok(())
-}
-
-/// Returns the name and content of each file that is replaced in the /etc of `host`.
-pub(super) fn resolver_files(spec: &IsolationSpec, host: &str, uses_dns: bool) -> Vec<(&'static str, String)> {
-    let mut hosts = String::new();
-    for (node, name) in (0..).zip(&spec.nodes).filter(|(_, name)| !uses_dns || *name == host) {
-        hosts.push_str(&format!("{} {name}\n", ip(node)));
-    }
-    for service in spec.egress.iter().filter(|it| it.host != it.address.ip().to_string()) {
-        hosts.push_str(&format!("{} {}\n", service.address.ip(), service.host));
-    }
-    let mut contents = vec![hosts + &fs::read_to_string("/etc/hosts").unwrap_or_default()];
-    if uses_dns {
-        contents.push(format!("nameserver {}\n", crate::dns::ADDRESS));
-        // The host may send lookups to a daemon instead.
-        contents.extend(fs::read_to_string("/etc/nsswitch.conf").map(|it| it.replace("hosts:", "hosts: files dns\n#")));
-    }
-    entry::RESOLVER_FILES.into_iter().zip(contents).collect()
 }

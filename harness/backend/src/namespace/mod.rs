@@ -9,6 +9,7 @@
 //! ```
 //!
 //! - `addresses`: IP addresses, MAC addresses and port ranges.
+//! - `names`: host names.
 //! - `holder`: the helper process that owns the namespaces and opens sockets in them.
 //! - `wiring`, `netlink`: create the devices, routes and neighbour entries.
 //! - `entry`: moves a starting node into its namespaces.
@@ -18,7 +19,7 @@
 //! - `switch`, `shaper`, `connections`, `frame`: apply rules to packets.
 //! - `egress`: relays connections from nodes to services outside.
 
-mod addresses;
+pub(crate) mod addresses;
 mod client_namespace;
 mod clients;
 mod connections;
@@ -26,6 +27,7 @@ pub(crate) mod egress;
 mod entry;
 mod frame;
 mod holder;
+pub(crate) mod names;
 mod netlink;
 mod network;
 mod shaper;
@@ -35,4 +37,6 @@ mod wiring;
 pub use client_namespace::ClientNamespace;
 pub(crate) use entry::{NodeEntry, continue_pids_after, mount_proc};
 pub(crate) use holder::Holder;
+pub(crate) use names::ONE_ADDRESS_PER_NAME;
 pub(crate) use network::Network;
+pub(crate) use wiring::HAS_IPV6;

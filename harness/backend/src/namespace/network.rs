@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::Path,
     sync::{Arc, Mutex},
     time::Duration,
@@ -18,26 +18,29 @@ use tokio::{
 };
 
 use super::{
-    addresses::{HostIndex, PROBE_PORT, Pair, client_ports, diverted_mac, ephemeral_ports, ip, mac, table},
+    addresses::{HostIndex, PROBE_PORT, Pair, client_ports, diverted_mac, ephemeral_ports, ip, ipv6, mac, table},
     client_namespace::ClientNamespace,
-    clients::{ClientHost, ClientLink},
+    clients::{ClientHost, ClientLink, is_address_of, reset_connections},
     egress,
     entry::NodeEntry,
     frame::{DNS_PORT, PROBE},
-    holder::{Holder, SocketKind, resolver_files},
+    holder::{Holder, SocketKind},
+    names::{Served, resolver_files},
     netlink::{
         Netlink,
         Selector::{DestinationPorts, SourcePorts},
     },
     shaper::Shaper,
     switch::Switch,
-    wiring::set_next_hop,
+    wiring::{HAS_IPV6, set_next_hop},
 };
 use crate::{
-    BackendError, Count, Direction, Effect, Endpoint, HalfProbe, IsolationSpec, LinkId, LinkRule, ProbeResult, Traffic,
+    BackendError, Count, Direction, Effect, Endpoint, HalfProbe, IsolationSpec, LinkId, LinkRule, Plane, ProbeResult,
+    Traffic,
     connect::Dialer,
     dns::{self, NameServer},
     helper::Context as _,
+    shared::system_of,
 };
 
 /// Maximum wait for the kernel to bring new interfaces up.
@@ -50,7 +53,8 @@ pub(crate) struct Network {
     nodes: Vec<String>,
     clients: Vec<Arc<ClientHost>>,
     shared_loopback: bool,
-    client_files: Vec<(&'static str, String)>,
+    /// The files of /etc for each group of clients.
+    client_files: BTreeMap<String, Vec<(&'static str, String)>>,
     names: Arc<NameServer>,
     holder: Arc<Holder>,
     switch: Switch,
@@ -67,6 +71,8 @@ struct State {
     /// The rules of each open link, by direction.
     links: BTreeMap<LinkId, [LinkRule; 2]>,
     client_links: BTreeMap<LinkId, Arc<ClientLink>>,
+    /// The node that each shared loopback port leads to.
+    loopback_ports: BTreeMap<u16, HostIndex>,
 }
 
 impl std::fmt::Debug for Network {
@@ -82,27 +88,29 @@ impl Network {
         clock: RunClock,
         streams: RngStreams,
     ) -> io::Result<Self> {
-        let (owned, uses_dns) = (spec.clone(), names.is_enabled());
-        let (holder, socket) = tokio::task::spawn_blocking(move || Holder::start(&owned, uses_dns)).await??;
+        let served = match (names.is_enabled(), spec.nodes.iter().any(|it| system_of(it).is_some())) {
+            (true, _) => Served::Everything,
+            (false, true) => Served::Systems,
+            (false, false) => Served::Nothing,
+        };
+        names.set_nodes(&spec.nodes);
+        let owned = spec.clone();
+        let (holder, socket) = tokio::task::spawn_blocking(move || Holder::start(&owned, served)).await??;
         let (holder, count) = (Arc::new(holder), spec.nodes.len() as u8);
         let (mut netlink, mut relays) = (Vec::new(), JoinSet::new());
         let groups = spec.clients.len() as u8;
         for host in 0..count + groups {
             netlink.push(Netlink(holder.socket(host, SocketKind::Netlink).await?));
         }
-        for host in 0..count + groups {
-            if uses_dns {
+        for (host, name) in (0..).zip(spec.nodes.iter().chain(&spec.clients)) {
+            if served != Served::Nothing {
                 let socket = holder.socket(host, SocketKind::Udp).await?;
                 socket.bind(&SocketAddr::from((dns::ADDRESS, DNS_PORT)).into())?;
-                let (node, zone) = (
-                    spec.nodes.get(usize::from(host)),
-                    spec.nodes.iter().cloned().zip((0..count).map(ip)),
-                );
-                relays.spawn(Arc::clone(names).serve(
-                    UdpSocket::from_std(socket.into())?,
-                    node.cloned(),
-                    zone.collect(),
-                ));
+                let asker = match host < count {
+                    true => Endpoint::Node(name.clone()),
+                    false => Endpoint::Clients(name.clone()),
+                };
+                relays.spawn(Arc::clone(names).serve(UdpSocket::from_std(socket.into())?, asker));
             }
             for service in &spec.egress {
                 let is_ipv6 = service.address.is_ipv6();
@@ -129,7 +137,11 @@ impl Network {
             nodes: spec.nodes.clone(),
             clients,
             shared_loopback: spec.shared_loopback,
-            client_files: resolver_files(spec, "", uses_dns),
+            client_files: (spec
+                .clients
+                .iter()
+                .map(|it| (it.clone(), resolver_files(spec, it, served))))
+            .collect(),
             names: Arc::clone(names),
             holder,
             switch: Switch::start(socket, Shaper::new(count, count + groups, streams), clock)?,
@@ -138,6 +150,7 @@ impl Network {
                 netlink,
                 links: BTreeMap::new(),
                 client_links: BTreeMap::new(),
+                loopback_ports: BTreeMap::new(),
             }),
             probe_port: tokio::sync::Mutex::default(),
             _servers: relays,
@@ -164,6 +177,11 @@ impl Network {
         Ok(ip(self.index(node)?).into())
     }
 
+    /// Returns a node's unique local address, if the kernel has IPv6.
+    pub(crate) fn ipv6(&self, node: &str) -> Option<Ipv6Addr> {
+        Some(ipv6(self.index(node).ok().filter(|_| *HAS_IPV6)?)[0])
+    }
+
     pub(crate) fn entry(&self, node: &str) -> Result<NodeEntry, BackendError> {
         Ok(self.holder.entry(self.index(node)?))
     }
@@ -175,7 +193,7 @@ impl Network {
         ClientNamespace::new(
             Arc::clone(host),
             self.holder.entry(host.index),
-            (hosts, &self.client_files),
+            (hosts, &self.client_files[group]),
             self.clock,
         )
     }
@@ -201,7 +219,8 @@ impl Network {
 
     /// Makes all nodes reach `node` at these ports of 127.0.0.1, if they share their loopback.
     pub(crate) fn assign_ports(&self, node: &str, ports: &[u16]) -> Result<(), BackendError> {
-        let (node, count, state) = (self.index(node)?, self.nodes.len() as u8, lock(&self.state));
+        let (node, count, mut state) = (self.index(node)?, self.nodes.len() as u8, lock(&self.state));
+        state.loopback_ports.extend(ports.iter().map(|port| (*port, node)));
         for peer in (0..count).filter(|peer| self.shared_loopback && *peer != node) {
             let [at_node, at_peer] = [node, peer].map(|it| &state.netlink[usize::from(it)]);
             let mut ports = ports.iter().map(|port| *port..=*port);
@@ -296,23 +315,34 @@ impl Network {
         link.ok_or_else(|| BackendError::UnknownLink(id.clone()))
     }
 
-    /// Resets every connection of a client link at both ends, and returns their number.
-    pub(crate) async fn reset(&self, id: &LinkId) -> Result<usize, BackendError> {
-        let (link, pair) = (self.client_link(id)?, self.pair(id, Direction::Forward)?);
-        let reset = tokio::task::spawn_blocking(move || link.reset()).await;
+    /// Resets every connection of a link at both ends, and returns their number. If a node dials it, `pids` are the
+    /// processes of that node.
+    pub(crate) async fn reset(&self, id: &LinkId, pids: Vec<u32>) -> Result<usize, BackendError> {
+        let pair @ (_, to) = self.pair(id, Direction::Forward)?;
+        let reset = if id.plane == Plane::Client {
+            let link = self.client_link(id)?;
+            tokio::task::spawn_blocking(move || link.reset()).await
+        } else {
+            let ports = lock(&self.state).loopback_ports.clone();
+            let is_on_link = move |it: SocketAddr| {
+                is_address_of(to, it.ip())
+                    || (it.ip().to_canonical().is_loopback() && ports.get(&it.port()) == Some(&to))
+            };
+            tokio::task::spawn_blocking(move || reset_connections(pids, is_on_link)).await
+        };
         let count = reset.map_err(|_| BackendError::Closed)?;
         let count = count.map_err(BackendError::os(&format!("reset the connections of `{id}`")))?;
         self.switch.count(pair, Effect::Reset, Count::connections(count as u64));
         Ok(count)
     }
 
-    /// Opens `times` concurrent connections over a client link, to a listener of the harness inside the node. Returns
+    /// Opens `times` concurrent connections over a link, to a listener of the harness inside the node. Returns
     /// how many were admitted.
     pub(crate) async fn probe_connections(&self, id: &LinkId, times: u32) -> Result<u32, BackendError> {
-        let (link, (_, node)) = (self.client_link(id)?, self.pair(id, Direction::Forward)?);
+        let (from, node) = self.pair(id, Direction::Forward)?;
         let address = SocketAddr::from((ip(node), PROBE_PORT));
         let connect = |_| async {
-            let socket = link.host.socket().await?;
+            let socket = self.holder.socket(from, SocketKind::Tcp).await?;
             // A reset frees the connection's slot at once.
             socket.set_linger(Some(Duration::ZERO))?;
             let connecting = TcpSocket::from_std_stream(socket.into()).connect(address);
@@ -361,8 +391,9 @@ impl Network {
         let rules: Vec<_> = pairs.into_iter().map(|pair| (pair, rule_of(pair))).collect();
         self.switch.set_rules(&rules);
         for ((from, to), rule) in rules {
-            // To count connections, the switch must see both ends close them.
-            let is_direct = rule.is_clear() && rule_of((to, from)).connections_max.is_none();
+            // To count connections or to find replies, the switch must see both directions.
+            let reverse = rule_of((to, from));
+            let is_direct = rule.is_clear() && reverse.connections_max.is_none() && reverse.drop_reply.is_none();
             let next_hop = if is_direct { mac(to) } else { diverted_mac(to) };
             let routed = set_next_hop(&state.netlink[usize::from(from)], to, next_hop);
             routed.map_err(BackendError::os("reroute the packets between two hosts"))?;
@@ -421,12 +452,12 @@ impl Network {
             sockets[&from].send_to(&datagram, sockets[&to].local_addr()?).await?;
             probed.insert((from, to), HalfProbe { sent, arrived: None });
         }
-        let deadline = clock.now().plus(timeout);
-        while probed.values().any(|probe| probe.arrived.is_none()) {
+        let (deadline, mut missing) = (clock.now().plus(timeout), pairs.clone());
+        while !missing.is_empty() {
             tokio::select! {
                 biased;
-                Some((pair, at)) = arrivals.recv() => if let Some(probe) = probed.get_mut(&pair) {
-                    probe.arrived.get_or_insert(at);
+                Some((pair, at)) = arrivals.recv() => if missing.remove(&pair) {
+                    probed.entry(pair).and_modify(|probe| probe.arrived = Some(at));
                 },
                 () = clock.sleep_until(deadline) => break,
             }

@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::{
     addresses::{HostIndex, Pair},
-    connections::{Admitted, Dropped},
+    connections::{Admitted, Dropped, Requests},
     frame::{DNS_PORT, Destination, Frame, Origin},
 };
 use crate::{Count, Effect, LinkRule, Traffic};
@@ -32,6 +32,7 @@ struct Path {
     newest_sent: u64,
     /// Empty between nodes.
     dropped: Dropped,
+    requests: Requests,
 }
 
 impl Path {
@@ -79,6 +80,7 @@ impl Shaper {
             busy_until: Nanos(0),
             newest_sent: 0,
             dropped: Dropped::default(),
+            requests: Requests::default(),
         };
         let pairs = pairs.filter(|(from, to)| from != to);
         Self {
@@ -97,9 +99,14 @@ impl Shaper {
             self.admitted.remove(&unordered(pair));
         }
         let Some(path) = self.paths.get_mut(&pair) else { return };
+        if path.rule.drop_reply != rule.drop_reply {
+            path.requests = Requests::default();
+        }
         path.rule = rule;
         if rule.is_clear() {
             (path.last_due, path.busy_until) = (now, now);
+        }
+        if rule.is_clear() && path.queued_bytes > 0 {
             let queue = std::mem::take(&mut self.queue).into_iter();
             let due = |at: Nanos, queued: &Queued| if queued.pair == pair { at.min(now) } else { at };
             self.queue = queue.map(|((at, n), queued)| ((due(at, &queued), n), queued)).collect();
@@ -152,7 +159,28 @@ impl Shaper {
         }
     }
 
+    /// If `frame` is the reply to a selected request, returns the resets that replace it. Otherwise follows it as a request.
+    fn drop_reply(&mut self, frame: &Frame<'_>, to: HostIndex, now: Nanos) -> Option<[Vec<u8>; 2]> {
+        let tcp = frame.tcp().filter(|_| frame.origin() == Origin::Target)?;
+        let path = self
+            .paths
+            .get_mut(&(frame.from, to))
+            .filter(|it| !it.rule_at(now).cut)?;
+        if let Some(rule) = path.rule_at(now).drop_reply {
+            path.requests.follow(tcp, &rule);
+        }
+        let reverse = self.paths.get_mut(&(to, frame.from))?;
+        if reverse.rule_at(now).drop_reply.is_none() || !reverse.requests.take_reply(tcp) {
+            return None;
+        }
+        reverse.traffic.add(Effect::Unanswered, Count::connections(1));
+        frame.resets(to)
+    }
+
     fn forward(&mut self, frame: &Frame<'_>, to: HostIndex, now: Nanos) -> Vec<Vec<u8>> {
+        if let Some(resets) = self.drop_reply(frame, to, now) {
+            return resets.into();
+        }
         let pair = (frame.from, to);
         let limited = frame.tcp().zip(self.connections_max(pair, now));
         let Some(path) = self.paths.get_mut(&pair) else {

@@ -41,7 +41,7 @@ const SWITCH_BUFFER_BYTES: i32 = 32 << 20;
 const PACKET_STATISTICS: i32 = 6;
 const PACKET_VNET_HDR: i32 = 15;
 
-static HAS_IPV6: LazyLock<bool> = LazyLock::new(|| fs::exists("/proc/sys/net/ipv6").unwrap_or(false));
+pub(crate) static HAS_IPV6: LazyLock<bool> = LazyLock::new(|| fs::exists("/proc/sys/net/ipv6").unwrap_or(false));
 
 fn device(index: u32, name: impl Into<String>) -> Device {
     let name = name.into();

@@ -5,16 +5,18 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, Read as _},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Mutex,
 };
 
 use firedrill_core::{
-    base::{Nanos, lock},
+    base::lock,
     history::{Event, NodeAssertions, Recorder},
 };
 use serde::Deserialize;
 use serde_json::Value;
+
+use crate::BackendConfig;
 
 const OUTPUT: &str = "ANTITHESIS_SDK_LOCAL_OUTPUT";
 const BYTES_MAX: u64 = 64 << 20;
@@ -54,10 +56,16 @@ enum Kind {
 
 impl Assertions {
     /// Names a new output file in the environment of a starting node, unless that has its own.
-    pub(super) fn redirect(&self, node: &str, logs: &Path, env: &mut BTreeMap<String, String>) -> io::Result<()> {
+    pub(super) fn redirect(
+        &self,
+        node: &str,
+        config: &BackendConfig,
+        env: &mut BTreeMap<String, String>,
+    ) -> io::Result<()> {
         let mut files = lock(&self.files);
         let start = files.iter().filter(|it| it.0 == node).count() + 1;
-        let path = std::path::absolute(logs.join(format!("{node}.assertions-{start}.jsonl")))?;
+        let file = format!("{}.assertions-{start}.jsonl", config.locate(node).1);
+        let path = std::path::absolute(config.logs_of(node).join(file))?;
         env.entry(OUTPUT.to_owned())
             .or_insert_with(|| path.display().to_string());
         files.push((node.to_owned(), path));
@@ -65,16 +73,17 @@ impl Assertions {
     }
 
     /// Records what the files hold. Only the first call has an effect.
-    pub(super) fn record(&self, system: &str, at: Nanos) {
+    pub(super) fn record(&self, config: &BackendConfig) {
         let Some(recorder) = lock(&self.recorder).take() else {
             return;
         };
         for (node, path) in lock(&self.files).drain(..).filter(|it| it.1.exists()) {
             let file = path.file_name().unwrap_or_default().display().to_string();
+            let (system, node) = config.locate(&node);
             let mut report = NodeAssertions {
                 system: system.to_owned(),
-                node,
-                at,
+                node: node.to_owned(),
+                at: config.clock.now(),
                 file,
                 ..NodeAssertions::default()
             };

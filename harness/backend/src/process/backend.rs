@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard,
@@ -281,7 +281,9 @@ impl Backend for ProcessBackend {
         let mut mapped = BTreeMap::new();
         if signal == NodeSignal::PowerLoss {
             for (node, (process, _)) in nodes.iter().zip(&found) {
-                self.disks.watch_outside(node, process, &self.config.logs).await;
+                self.disks
+                    .watch_outside(node, process, &self.config.logs_of(node))
+                    .await;
                 mapped.insert(node.clone(), self.disks.dirty_mapped_bytes(node, process).await);
             }
         }
@@ -364,7 +366,7 @@ impl Backend for ProcessBackend {
         let left = self.wait_for_exits(&running, SIGNAL_TIMEOUT).await;
         // Without a PID namespace, processes outlive a supervisor that was killed.
         let (_, outlived) = clean_up_run(self.run(), Some(&self.config.system), self.config.clock).await;
-        self.assertions.record(&self.config.system, self.config.clock.now());
+        self.assertions.record(&self.config);
         let mounted = self.disks(Disks::unmount_all).await?;
         self.net.close().await;
         lock(&self.ports).release();
@@ -418,6 +420,14 @@ impl Network for ProcessBackend {
 
     fn node_ip(&self, node: &str) -> Option<IpAddr> {
         self.namespaces()?.ip(node).ok()
+    }
+
+    fn node_ipv6(&self, node: &str) -> Option<Ipv6Addr> {
+        self.namespaces()?.ipv6(node)
+    }
+
+    fn host_name(&self, node: &str) -> Option<String> {
+        self.namespaces().map(|_| node.to_owned())
     }
 
     fn client_namespace(&self, group: &str, hosts: &Path) -> Result<Option<ClientNamespace>, BackendError> {
@@ -518,7 +528,11 @@ impl MixedLinks for ProcessBackend {
 
     async fn reset_link(&self, link: &LinkId) -> Result<usize, BackendError> {
         match self.namespaces() {
-            Some(network) => network.reset(link).await,
+            Some(network) => {
+                network
+                    .reset(link, Pids::pids(self, &link.from.to_string()).unwrap_or_default())
+                    .await
+            }
             None => self.net.reset(link).await,
         }
     }
@@ -548,7 +562,8 @@ impl Commands for ProcessBackend {
     }
 
     fn file_written_outside(&self, node: &NodeSpec) -> Option<PathBuf> {
-        let own = [&node.dir, &self.config.logs].map(|dir| dir.canonicalize().unwrap_or_else(|_| dir.clone()));
+        let own =
+            [&node.dir, &self.config.logs_of(&node.name)].map(|dir| dir.canonicalize().unwrap_or_else(|_| dir.clone()));
         let mut pids = self.running(&node.name).ok()?.0.pids().into_iter();
         pids.find_map(|pid| open_files::writable(pid, &own).next())
     }
@@ -585,6 +600,7 @@ pub(super) const CAPABILITIES: &[Capability] = &[
     Capability::DELAY,
     Capability::BANDWIDTH,
     Capability::CONNECTIONS,
+    Capability::DROP_REPLY,
     Capability::WALL_CLOCK,
     Capability::DNS,
 ];

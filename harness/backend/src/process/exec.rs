@@ -35,7 +35,7 @@ impl ProcessBackend {
             ends_with_first: true,
             ..self.launch_request(spec)?
         };
-        let log = command.log(&self.config.logs).map_err(failed())?;
+        let log = command.log(&self.config).map_err(failed())?;
         let (output, errors) = (log.append().map_err(failed())?, log.append().map_err(failed())?);
         let log_from = log.len();
         let spawned = tokio::task::spawn_blocking(move || {

@@ -21,10 +21,11 @@ use crate::{
     BackendError, NodeSpec, Ready,
     connect::{ConnectOutcome, connect},
     journal::{Journal, JournalAction},
+    namespace,
     node_log::NodeLog,
     otel_env,
     procfs::{MARKER, ProcessId, SYSTEM},
-    ready::{StartFailure, until_ready},
+    ready::{Probes, StartFailure, until_ready},
 };
 
 /// How long a server may close its ports while it replaces one of its processes.
@@ -38,6 +39,10 @@ impl ProcessBackend {
         env.extend(otel_env::resource_attributes(&effective, &spec.name, &self.config));
         env.insert(MARKER.to_owned(), self.run().to_owned());
         env.insert(SYSTEM.to_owned(), self.config.system.clone());
+        if self.namespaces().is_some() {
+            let (name, value) = namespace::ONE_ADDRESS_PER_NAME;
+            env.entry(name.to_owned()).or_insert_with(|| value.to_owned());
+        }
         Ok(Launch {
             program: spec.program.clone().into(),
             args: spec.args.clone(),
@@ -64,11 +69,11 @@ impl ProcessBackend {
         let intent = self
             .journal(move |journal| journal.begin(JournalAction::Start { node }))
             .await?;
-        let log = NodeLog::new(&self.config.logs, &spec.name).map_err(failed)?;
+        let log = self.config.log(&spec.name).map_err(failed)?;
         std::fs::create_dir_all(&spec.dir).map_err(failed)?;
         let mut launch = self.launch_request(spec)?;
         self.assertions
-            .redirect(&spec.name, &self.config.logs, &mut launch.env)
+            .redirect(&spec.name, &self.config, &mut launch.env)
             .map_err(failed)?;
         let (errors, log_from) = (log.append().map_err(failed)?, log.len());
         let at = self.config.clock.now();
@@ -86,7 +91,8 @@ impl ProcessBackend {
         let is_up = self.net.is_up(&spec.name);
         is_up.send_replace(true);
         let event = {
-            let (system, node) = (self.config.system.clone(), spec.name.clone());
+            let (system, node) = self.config.locate(&spec.name);
+            let (system, node) = (system.to_owned(), node.to_owned());
             move |at, change| ProcessEvent {
                 at,
                 system: system.clone(),
@@ -181,14 +187,12 @@ impl ProcessBackend {
     ) -> Result<(Nanos, Option<String>), StartFailure> {
         let ended = async { launched.process.until_ended().await.2 };
         self.net.sync_listeners().await;
-        until_ready(
-            spec,
-            &self.net.dialer(&spec.name),
-            self.config.clock,
-            &mut launched.line,
-            ended,
-        )
-        .await
+        let probes = Probes {
+            dialer: &self.net.dialer(&spec.name),
+            log: Some((&launched.log, launched.log_from)),
+            commands: Some(self),
+        };
+        until_ready(spec, probes, self.config.clock, &mut launched.line, ended).await
     }
 }
 

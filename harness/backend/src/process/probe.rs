@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, io, process::Stdio, sync::OnceLock};
 
 use super::{child::Spawned, supervisor::Launch};
-use crate::{IsolationSpec, namespace::Holder};
+use crate::{
+    IsolationSpec,
+    namespace::{Holder, names::Served},
+};
 
 /// Environment variable that turns namespaces off if it is `proxy`.
 const ISOLATION: &str = "FIREDRILL_ISOLATION";
@@ -29,7 +32,7 @@ fn try_namespaces() -> io::Result<()> {
             shared_loopback: true,
             egress: Vec::new(),
         },
-        false,
+        Served::Nothing,
     )?;
     let launch = Launch {
         ends_with_first: false,

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use firedrill::scenario::{FaultModel, LoadedScenario, WhenEvent};
+use firedrill::scenario::{FaultModel, LoadedScenario, Scenario, WhenEvent};
 use firedrill_backend::Capability;
 use firedrill_core::{base::RngStreams, target::Target};
 use firedrill_fault::{Impact, RegisteredFault, Variant};
@@ -27,6 +27,8 @@ struct Choice {
     target: Option<Target>,
     /// The number of nodes in its system.
     nodes: usize,
+    /// What its system promises to survive.
+    model: FaultModel,
     /// The step without its times.
     step: Value,
 }
@@ -88,35 +90,47 @@ impl Generator {
         let LoadedScenario { scenario, .. } = base.load()?;
         let mut generator = Self {
             base: base.clone(),
-            model: scenario.fault_model.clone().unwrap_or_default(),
+            model: model_of(&scenario, base.hit.as_deref()),
             settle_ms: scenario.settle.timeout.as_millis(),
             own_end_ms: base.plan(backend)?.steps_end_ms(),
             only_migrates: scenario.steps.iter().all(|it| !it.fault.info().heals),
             choices: Vec::new(),
             undrawn: Vec::new(),
         };
-        let kinds = firedrill_fault::all()
-            .iter()
-            .filter(|kind| !generator.model.exclude.iter().any(|it| it == kind.name));
-        let variants = Vec::from_iter(kinds.flat_map(|kind| kind.variants.iter().map(move |it| (kind, *it))));
         for (name, system) in scenario.systems() {
+            let (model, is_hit) = (model_of(&scenario, Some(name)), |it: &str| {
+                base.hit.as_ref().is_none_or(|hit| hit == it)
+            });
+            let kinds = firedrill_fault::all()
+                .iter()
+                .filter(|kind| !model.exclude.iter().any(|it| it == kind.name));
+            let mut variants = Vec::new();
+            for (kind, variant) in kinds.flat_map(|kind| kind.variants.iter().map(move |it| (kind, *it))) {
+                // A fault on the way to a dependency counts as hitting that dependency.
+                let dependencies = system.depends_on.iter().filter(|it| is_hit(it));
+                match variant.parameters.contains("$dependency") {
+                    true => variants.extend(dependencies.map(|it| (kind, variant, Some(it)))),
+                    false => variants.extend(is_hit(name).then_some((kind, variant, None))),
+                }
+            }
             let spares = system.spare_names();
             let nodes = system.topology().nodes.len() - spares.len();
             // The scenario's own steps may have a use for them.
             let spare = spares.first().filter(|_| scenario.steps.is_empty());
-            for &(kind, variant) in variants
+            for &(kind, variant, dependency) in variants
                 .iter()
                 .filter(|it| spare.is_some() || !it.1.parameters.contains("$spare"))
             {
                 for target in targets(variant, nodes, with_leader.contains(name)) {
                     let parameters = variant
                         .parameters
+                        .replace("$dependency", &json!(dependency).to_string())
                         .replace("$nodes", "$node")
                         .replace("$node", &json!(target).to_string());
                     let parameters =
                         serde_saphyr::from_str::<Value>(&parameters.replace("$spare", &json!(spare).to_string()));
                     let mut step = json!({ kind.name: parameters.map_err(|error| format!("`{}` has an invalid variant: {error}", kind.name))? });
-                    if scenario.system.is_none() {
+                    if scenario.systems.is_some() {
                         step["system"] = name.into();
                     }
                     let choice = Choice {
@@ -124,11 +138,12 @@ impl Generator {
                         variant,
                         target,
                         nodes,
+                        model: model.clone(),
                         step: step.clone(),
                     };
                     step["at"] = duration(0);
                     let has_links = |plan: firedrill::plan::Plan| {
-                        nodes > 1 || !plan.steps[0].fault.needs().contains(&Capability::LINKS)
+                        nodes > 1 || dependency.is_some() || !plan.steps[0].fault.needs().contains(&Capability::LINKS)
                     };
                     if generator.allows(&[], &[&choice])
                         && base.with_steps(vec![step]).plan(backend).is_ok_and(has_links)
@@ -158,7 +173,7 @@ impl Generator {
                 .map(|it| it.hits())
                 .sum::<usize>()
         };
-        let (model, nodes, all) = (&self.model, round[0].nodes, [earlier, round].concat());
+        let (model, nodes, all) = (&round[0].model, round[0].nodes, [earlier, round].concat());
         // Damage can stay unnoticed, so it adds up, also with a disk that is lost meanwhile.
         let damaged = count(&all, Impact::Corruption);
         let repeats_migration =
@@ -275,6 +290,12 @@ impl Generator {
         self.undrawn = undrawn;
         self.base.with_steps(steps).with("seed", seed.into())
     }
+}
+
+/// Returns the fault model of a system, which defaults to the one that users reach.
+fn model_of(scenario: &Scenario, system: Option<&str>) -> FaultModel {
+    let own = scenario.system_named(system).and_then(|it| it.1.fault_model.as_ref());
+    own.or(scenario.fault_model.as_ref()).cloned().unwrap_or_default()
 }
 
 fn targets(variant: Variant, nodes: usize, has_leader: bool) -> Vec<Option<Target>> {

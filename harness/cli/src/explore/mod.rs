@@ -11,7 +11,7 @@ mod trial;
 use std::{fs, path::PathBuf};
 
 use firedrill::{plan, scenario};
-use firedrill_core::base::Exit;
+use firedrill_core::base::{Exit, did_you_mean};
 
 use self::{
     schedule::Schedule,
@@ -46,7 +46,7 @@ pub(crate) struct Args {
     /// Scenario whose steps are part of every schedule: a file, or a name in scenarios/
     #[arg(required_unless_present = "system")]
     scenario: Option<String>,
-    /// The system and its load: a preset, a preset file or a scenario file
+    /// The system and its load: a preset, a preset file or a scenario file. A suffix such as `:db` hits only that system
     #[arg(long, value_name = "FILE_OR_PRESET")]
     system: Option<String>,
     /// Backend that runs the nodes [default: sim for the chat service, and otherwise process]
@@ -66,7 +66,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn main(args: &Args) -> Ended {
-    let base = match &args.scenario {
+    let (source, hit) = scenario::split_system_to_hit(args.system.as_deref().unwrap_or_default());
+    let mut base = match &args.scenario {
         Some(name) => {
             let path = scenarios::find(name).unwrap_or_else(|| name.into());
             Schedule::of_scenario(&scenarios::load_variant(
@@ -75,8 +76,16 @@ pub(crate) fn main(args: &Args) -> Ended {
                 args.system.as_deref(),
             )?)
         }
-        None => Schedule::of_system(args.system.as_deref().unwrap_or_default())?,
+        None => Schedule::of_system(source)?,
     };
+    if let Some(hit) = hit {
+        let loaded = base.load().or_exit(Exit::Invalid)?.scenario;
+        if loaded.system_named(Some(hit)).is_none() {
+            let hint = did_you_mean(hit, loaded.systems().into_iter().map(|it| it.0));
+            return fail(Exit::Usage, format!("{source} has no system `{hit}`; {hint}"));
+        }
+        base.hit = Some(hit.to_owned());
+    }
     let mut simulators = firedrill_backend::ALL.iter().filter(|it| it.is_virtual());
     let simulator = simulators.find(|it| base.plan(it.name).is_ok());
     let default = simulator.map_or(firedrill_backend::DEFAULT, |it| it.name);

@@ -46,8 +46,10 @@ const SHORTEST_MS: u64 = 200;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Schedule {
     pub(super) document: Value,
-    /// Whether `disk: volatile` is added when a step needs it. Without it, the system runs faster.
-    adds_disk: bool,
+    /// The systems to which `disk: volatile` is added when a step needs it. Without it, a system runs faster.
+    adds_disk: BTreeSet<String>,
+    /// The only system that faults are drawn for. `None` means all.
+    pub(super) hit: Option<String>,
 }
 
 impl Schedule {
@@ -123,10 +125,12 @@ impl Schedule {
         document["settle"]["timeout"] = json!(scenario.settle.timeout.max(TIMEOUT_MIN));
         document["drain_timeout"] = json!(scenario.drain_timeout.max(TIMEOUT_MIN));
         document["status_interval"] = json!(scenario.status_interval.unwrap_or(STATUS_INTERVAL));
-        let system = json!(scenario.system);
+        let can_have_disk = |it: Value| it["disk"].is_null() && it.to_string().contains("{disk}");
+        let systems = scenario.systems().into_iter().filter(|it| can_have_disk(json!(it.1)));
         Self {
             document,
-            adds_disk: system["disk"].is_null() && system.to_string().contains("{disk}"),
+            adds_disk: systems.map(|it| it.0.to_owned()).collect(),
+            hit: None,
         }
     }
 
@@ -186,13 +190,22 @@ impl Schedule {
 
     fn with_disk(&self) -> Self {
         let mut changed = self.clone();
-        if self.adds_disk
-            && self
-                .faults()
-                .flat_map(|it| it.0.needs)
-                .any(|it| [Capability::VOLATILE_DISK, Capability::FUSE_DISK].contains(it))
-        {
-            changed.document["system"]["disk"] = "volatile".into();
+        for step in self.steps() {
+            let kinds = step
+                .as_object()
+                .into_iter()
+                .flatten()
+                .filter_map(|it| firedrill_fault::find(it.0));
+            let mut needs = kinds.flat_map(|kind| kind.needs);
+            let name = step["system"].as_str().unwrap_or(scenario::MAIN);
+            if self.adds_disk.contains(name)
+                && needs.any(|it| [Capability::VOLATILE_DISK, Capability::FUSE_DISK].contains(it))
+            {
+                match name == scenario::MAIN && self.document["system"].is_object() {
+                    true => changed.document["system"]["disk"] = "volatile".into(),
+                    false => changed.document["systems"][name]["disk"] = "volatile".into(),
+                }
+            }
         }
         changed
     }

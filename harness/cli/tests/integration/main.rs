@@ -85,6 +85,7 @@ fn untimed_tests() -> Vec<UntimedTest> {
         scenario_as_the_system_keeps_its_presets_budgets_and_says_that_it_loses_its_own,
         outages_plan_on_every_preset_that_has_their_mechanism,
         scorecard_shows_failures_and_outages_that_do_not_apply,
+        replay_hits_the_named_system_and_new_writes_an_application,
         preset_file_is_relative_to_the_file_that_names_it);
     add!(fail_fast:
         violation_is_reported_when_it_happens_and_the_run_goes_on,
@@ -121,6 +122,7 @@ fn untimed_tests() -> Vec<UntimedTest> {
     add!(options:
         selectors_must_select_something_that_is_measured,
         each_request_key_is_rejected_by_the_clients_that_lack_it,
+        dependencies_and_their_placeholders_and_targets_must_exist,
         framing_headers_must_fit_the_body,
         settings_without_an_effect_are_rejected,
         settings_that_processes_would_ignore_are_rejected);

@@ -210,3 +210,39 @@ pub(super) fn settings_that_containers_would_ignore_are_rejected() {
     assert_backend_rejects("docker", "isolation", "isolation: proxy");
     assert_backend_rejects("docker", "egress", "egress: ['localhost:5432']");
 }
+
+pub(super) fn dependencies_and_their_placeholders_and_targets_must_exist() {
+    const START: &str =
+        "version: 2\nname: x\ndescription: X.\nload: [{ request: {}, rate: 1/s }]\nsystems: { db: { preset: etcd } }\n";
+    let system =
+        |keys: &str| format!("system: {{ kind: command, nodes: 1, ready: {{ tcp: client }}, client: http, {keys} }}");
+    for (keys, expected) in [
+        (
+            "depends_on: [db], command: [web, '{db.addresses:client}', '{db.n2.host}']",
+            "",
+        ),
+        ("depends_on: [bd], command: [web]", "no system `bd`"),
+        ("depends_on: [db, main], command: [web]", "neither can start"),
+        ("command: [web, '{db.hosts}']", "add `depends_on: [db]`"),
+        ("depends_on: [db], command: [web, '{db.host}']", "has several nodes"),
+        (
+            "depends_on: [db], command: [web, '{db.addresses:sql}']",
+            "no port is named `sql`",
+        ),
+        ("command: [web], entry_nodes: [n2]", "no node `n2`"),
+        ("command: [web], restart_delay: 1s", "needs `restart: on_exit`"),
+    ] {
+        check(START, &system(keys), expected);
+    }
+    let start = format!("{START}{}\n", system("depends_on: [db], command: [web]"));
+    for (step, expected) in [
+        ("kill: db.leader", ""),
+        ("reset: { from: all, to: db }", ""),
+        ("kill: leadr", "did you mean `leader`"),
+        ("kill: db.n4", "no node `n4`"),
+        ("kill: db, system: main", "set `system: db`"),
+        ("reset: { from: all, to: db, plane: client }", "remove `plane: client`"),
+    ] {
+        check(&start, &format!("steps: [{{ at: 0s, {step} }}]"), expected);
+    }
+}

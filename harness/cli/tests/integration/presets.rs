@@ -159,10 +159,15 @@ pub(super) fn outages_plan_on_every_preset_that_has_their_mechanism() {
         }
     }
     assert_eq!(planned + refused.len(), 13 * Preset::all().len());
-    // A single broker has no peers to lose.
-    refused.retain(|it| !it.ends_with("mosquitto"));
+    // A single node has no peers to lose.
+    refused.retain(|it| {
+        !["mosquitto", "haproxy", "pgbouncer", "synapse"]
+            .iter()
+            .any(|name| it.ends_with(name))
+    });
     let leaderless = ["ejabberd", "rabbitmq-mqtt"].map(|it| format!("matrix-2025-wrong-wipe {it}"));
-    let fixed_size = ["mongodb", "patroni", "postgres", "valkey"].map(|it| format!("telegram-2014-surge {it}"));
+    let fixed_size =
+        ["mongodb", "patroni", "postgres", "valkey", "valkey-cluster"].map(|it| format!("telegram-2014-surge {it}"));
     assert_eq!(refused, [&leaderless[..], &fixed_size].concat());
 }
 
@@ -247,4 +252,19 @@ pub(super) fn preset_file_is_relative_to_the_file_that_names_it() {
             assert_output(&bench.output(&["validate", file]), 3, &[expected]);
         }
     }
+}
+
+pub(super) fn replay_hits_the_named_system_and_new_writes_an_application() {
+    let bench = Bench::new();
+    assert_output(&bench.output(&["new", "--app", "patroni", "shop"]), 0, &["shop.yaml"]);
+    assert_output(&bench.output(&["plan", "shop.yaml"]), 0, &["starts after db"]);
+    let plan = |outage: &str, system: &str| bench.output(&["plan", outage, "--system", system, "--format", "json"]);
+    let replay: serde_json::Value = serde_json::from_slice(&plan("whatsapp-2014-vlan", "shop.yaml:db").stdout).unwrap();
+    let steps = replay["steps"].as_array().unwrap();
+    assert!(
+        !steps.is_empty() && steps.iter().all(|it| it["system"] == "db"),
+        "{steps:?}"
+    );
+    assert_eq!(replay["loads"][0]["system"], "main");
+    assert_output(&plan("whatsapp-2014-vlan", "shop.yaml:bd"), 3, &["no system `bd`"]);
 }

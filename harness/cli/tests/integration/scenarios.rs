@@ -120,6 +120,7 @@ pub(super) fn schema_accepts_all_scenarios_and_rejects_corrupted_ones() {
             assert!(schema.is_valid(&value), "{path} with its preset filled in");
         }
         let systems = value["systems"].as_object().and_then(|systems| systems.keys().next());
+        let systems = systems.filter(|_| value["system"].is_null());
         let nodes = systems.map_or("/system/nodes".to_owned(), |name| format!("/systems/{name}/nodes"));
         let named = value.pointer(&nodes).is_some();
         let nodes = if named { nodes } else { "/system/services".to_owned() };

@@ -21,6 +21,12 @@ pub struct RecordedSystem {
     pub ready_over_http: bool,
     /// What it guarantees, if it is tested through a driver.
     pub guarantee: Option<Guarantee>,
+    /// The systems that it depends on, directly or through others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub depends_on: Vec<String>,
+    /// Whether a node that exits by itself is started again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restarts: bool,
     /// Its whole specification.
     pub spec: Value,
 }

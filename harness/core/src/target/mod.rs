@@ -1,6 +1,7 @@
 //! Fault targets: selectors such as `leader` or `majority`, resolved to nodes from the cluster's state at injection
 //! time.
 
+mod systems;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use rand::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use systems::{SystemTarget, qualified, split_qualified};
 pub use topology::{ExternalNodes, Topology, TopologyNode};
 
 use crate::history::NodeStatus;
@@ -24,7 +26,8 @@ pub type Observations = BTreeMap<NodeName, NodeStatus>;
 
 /// The nodes that a fault targets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[serde(remote = "Self", rename_all = "snake_case", deny_unknown_fields)]
+#[schemars(!remote, transform = systems::add_to_schema)]
 pub enum Target {
     /// The node that leads the most shards. Ties go to the first by name.
     Leader,
@@ -54,6 +57,9 @@ pub enum Target {
     Random(u32),
     /// One gateway by name. Gateways are not nodes, and `zone` is the only other target that includes them.
     Gateway(NodeName),
+    /// Nodes of the named system, for a network fault between systems.
+    #[serde(skip)]
+    System(SystemTarget),
 }
 
 /// One shard.
@@ -169,6 +175,14 @@ pub const ALL: &[TargetInfo] = &[
 /// current state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {
+    /// The word is neither a target nor a system.
+    #[error("unknown target `{name}`; {hint}")]
+    Unknown {
+        /// The word.
+        name: String,
+        /// What may have been meant.
+        hint: String,
+    },
     /// No node of that name.
     #[error("there is no node `{name}`; the nodes are {known}")]
     UnknownNode {
@@ -297,6 +311,7 @@ pub fn check(target: &Target, topology: &Topology) -> Result<(), TargetError> {
         Target::Nodes(names) => names.iter().try_for_each(|name| topology.node(name).map(|_| ())),
         Target::Random(count) => random_count(*count, nodes).map(|_| ()),
         Target::Gateway(name) => topology.gateway(name).map(|_| ()),
+        Target::System(target) => target.check(&BTreeMap::new()),
     }
 }
 
@@ -317,7 +332,8 @@ pub const fn needs_observation(target: &Target) -> bool {
         | Target::Node(_)
         | Target::Nodes(_)
         | Target::Random(_)
-        | Target::Gateway(_) => false,
+        | Target::Gateway(_)
+        | Target::System(_) => false,
     }
 }
 
@@ -370,6 +386,8 @@ pub fn resolve(
         // Gateways are not among the nodes, by which the result is ordered below.
         Target::Gateway(name) => return Ok(vec![topology.gateway(name)?]),
         Target::Random(count) => sample(topology.names(), random_count(*count, nodes)?, rng),
+        // `check` has refused it. The fault engine resolves its nodes within their own system.
+        Target::System(_) => Vec::new(),
     };
     let chosen: BTreeSet<NodeName> = chosen.into_iter().collect();
     let ordered: Vec<NodeName> = topology

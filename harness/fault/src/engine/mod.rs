@@ -20,7 +20,7 @@ use firedrill_backend::{
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock},
     history::{FaultChange, FaultEffects, FaultEvent, Recorder, Unreachable},
-    target::NodeName,
+    target::{NodeName, split_qualified},
 };
 use firedrill_system::System;
 use firedrill_workload::{WorkloadControl, WorkloadStats};
@@ -32,7 +32,8 @@ use crate::{
     links::{LinkRules, Network},
     nodes::Nodes,
     registry::FaultSpec,
-    resolve::ResolveContext,
+    resolve::{OtherSystems, ResolveContext},
+    shared_network::SharedNetwork,
     spec_error::SpecError,
 };
 
@@ -108,15 +109,25 @@ impl Engine {
     /// Creates an engine for one system.
     #[must_use]
     pub fn new(parts: EngineParts) -> Self {
+        Self::on_network(parts, None)
+    }
+
+    /// Creates an engine for one of the systems on `network`, or else for a system that is alone.
+    #[must_use]
+    pub fn on_network(parts: EngineParts, network: Option<&SharedNetwork>) -> Self {
+        let nodes = Nodes {
+            backend: parts.backend,
+            system: parts.system,
+            recorder: parts.recorder,
+            clock: parts.clock,
+        };
+        network.inspect(|it| it.join(&nodes));
+        let shared_as = network.map(|it| (it, nodes.system.name()));
         Self {
             shared: Arc::new(Shared {
-                network: Network::new(Arc::clone(&parts.backend), parts.clock),
-                nodes: Nodes {
-                    backend: parts.backend,
-                    system: parts.system,
-                    recorder: parts.recorder,
-                    clock: parts.clock,
-                },
+                network: Network::new(Arc::clone(&nodes.backend), parts.clock, shared_as),
+                neighbours: network.cloned(),
+                nodes,
                 journal: parts.journal,
                 streams: parts.streams,
                 active: Mutex::default(),
@@ -192,8 +203,27 @@ impl Engine {
     /// # Errors
     /// Same as [`Engine::inject`].
     pub async fn arm(&self, id: &str, spec: &FaultSpec) -> Result<ArmedFault, FaultError> {
-        let snapshot = self.shared.nodes.snapshot(&self.frozen_nodes()).await;
+        let mut snapshot = self.shared.nodes.snapshot(&self.frozen_nodes()).await;
+        if let Some(network) = self.crossed_by(spec) {
+            snapshot.others = network.states(&Vec::from_iter(spec.system_targets())).await;
+        }
         self.arm_with(id, spec, snapshot).await
+    }
+
+    /// Returns the shared network, if `spec` names another system.
+    fn crossed_by(&self, spec: &FaultSpec) -> Option<&SharedNetwork> {
+        let crosses = spec.crosses_from(self.shared.nodes.system.name());
+        self.shared.neighbours.as_ref().filter(|_| crosses)
+    }
+
+    /// Validates `spec` for this system and those that share its network.
+    ///
+    /// # Errors
+    /// Returns the invalid value and a remedy.
+    pub fn check(&self, spec: &FaultSpec) -> Result<(), SpecError> {
+        let (system, network) = (&self.shared.nodes.system, self.shared.neighbours.as_ref());
+        let alone = || [(system.name().to_owned(), system.topology().clone())].into();
+        spec.check_among(system.name(), &network.map_or_else(alone, SharedNetwork::topologies))
     }
 
     /// Returns the nodes that an active fault has frozen.
@@ -274,9 +304,13 @@ impl Engine {
     ) -> Result<Result<ResolvedFault, SpecError>, FaultError> {
         let nodes = &self.shared.nodes;
         let running = nodes.backend.running();
-        let links = nodes.backend.links().map(|it| it.all()).unwrap_or_default();
+        let (own, crossed) = (nodes.system.name(), self.crossed_by(spec));
+        let links = match crossed {
+            Some(network) => network.backend.links(),
+            None => nodes.backend.links().map(|it| it.all()).unwrap_or_default(),
+        };
         let mut rng = self.shared.streams.stream(&format!("fault:{id}"));
-        spec.check(nodes.system.topology())?;
+        self.check(spec)?;
         let topology = &nodes.system.current_topology();
         let resolved = spec.resolve(&mut ResolveContext {
             id,
@@ -284,10 +318,16 @@ impl Engine {
             statuses: &snapshot.statuses,
             running: &running,
             links: &links,
+            others: crossed.map(|_| OtherSystems {
+                own,
+                states: &snapshot.others,
+            }),
             rng: &mut rng,
         });
         let resolution = resolved.map(|mut resolved| {
             let Footprint { groups, affected, .. } = &mut resolved.footprint;
+            // A fault between systems takes no node away from its own system.
+            affected.retain(|node| split_qualified(node).is_none());
             groups.extend(firedrill_system::affected_groups(
                 topology,
                 affected,

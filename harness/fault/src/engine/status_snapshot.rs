@@ -12,7 +12,7 @@ use firedrill_core::{
     target::{NodeName, Observations},
 };
 
-use crate::nodes::Nodes;
+use crate::{SystemStates, nodes::Nodes};
 
 /// How long before injection the snapshot is refreshed. Several times a local round trip, and much less than an
 /// election.
@@ -25,6 +25,8 @@ pub(crate) struct StatusSnapshot {
     pub(crate) statuses: Observations,
     /// When the oldest of these statuses was requested.
     pub(crate) requested_at: Nanos,
+    /// The state of the other systems, if the fault names one.
+    pub(crate) others: SystemStates,
 }
 
 impl StatusSnapshot {
@@ -42,6 +44,7 @@ impl Nodes {
         StatusSnapshot {
             statuses: self.observe_except(frozen).await,
             requested_at,
+            others: SystemStates::new(),
         }
     }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use firedrill_backend::{
-    Backend, BackendError, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, Plane, ProbeResult, Traffic,
+    Backend, BackendError, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, Plane, ProbeResult, SharedBackend, Traffic,
 };
 use firedrill_core::base::{Nanos, RunClock, lock, millis};
 
@@ -22,7 +22,7 @@ use self::{
     error::{LinkError, ProbeError},
     tally::Tally,
 };
-use crate::evidence::Evidence;
+use crate::{SharedNetwork, evidence::Evidence};
 
 /// Link rules by link and direction.
 pub type LinkRules = BTreeMap<(LinkId, Direction), LinkRule>;
@@ -45,6 +45,8 @@ type Half = (LinkId, Direction);
 pub(crate) struct Network {
     backend: Arc<dyn Backend>,
     clock: RunClock,
+    /// The system's name, if it shares the network. `active` then holds the rules of all systems, by qualified names.
+    shared_as: Option<String>,
     active: Arc<Mutex<ActiveRules>>,
     /// By fault ID and the plane that they count.
     tallies: Arc<Mutex<BTreeMap<(String, Plane), Tally>>>,
@@ -52,17 +54,31 @@ pub(crate) struct Network {
 }
 
 /// The rules on each link direction, by fault ID.
-type ActiveRules = BTreeMap<Half, BTreeMap<String, LinkRule>>;
+pub(crate) type ActiveRules = BTreeMap<Half, BTreeMap<String, LinkRule>>;
 
 impl Network {
-    pub(crate) fn new(backend: Arc<dyn Backend>, clock: RunClock) -> Self {
+    pub(crate) fn new(backend: Arc<dyn Backend>, clock: RunClock, shared: Option<(&SharedNetwork, &str)>) -> Self {
         Self {
             backend,
             clock,
-            active: Arc::default(),
+            shared_as: shared.map(|it| it.1.to_owned()),
+            active: shared.map(|it| Arc::clone(&it.0.rules)).unwrap_or_default(),
             tallies: Arc::default(),
             client_traffic_required: Arc::default(),
         }
+    }
+
+    /// Returns the name under which `active` holds `half`.
+    fn key(&self, (link, direction): &Half) -> Half {
+        let qualified = self
+            .shared_as
+            .as_ref()
+            .map(|it| SharedBackend::qualified_link(link, it));
+        (qualified.unwrap_or_else(|| link.clone()), *direction)
+    }
+
+    fn keyed(&self, rules: &LinkRules) -> LinkRules {
+        rules.iter().map(|(half, rule)| (self.key(half), *rule)).collect()
     }
 
     /// Makes a fault on client links prove nothing unless it affects traffic there, whatever it does to peer traffic.
@@ -90,6 +106,7 @@ impl Network {
     /// Applies `rules` for fault `id` until `expires` and returns the start time. [`Network::verify`] confirms the
     /// effect.
     pub(crate) async fn apply(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Nanos, LinkError> {
+        let rules = &self.keyed(rules);
         for (plane, part) in self.tallied(rules) {
             let counters = self.traffic(&part).await?;
             lock(&self.tallies)
@@ -106,12 +123,13 @@ impl Network {
 
     /// Applies and verifies `rules`.
     pub(crate) async fn install(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Evidence, LinkError> {
-        self.verify(rules, self.apply(id, rules, expires).await?).await
+        self.verify(&self.keyed(rules), self.apply(id, rules, expires).await?)
+            .await
     }
 
     /// Applies `rules` as baseline latency for the rest of the run, in addition to any faults.
     pub(crate) async fn set_base_latency(&self, rules: &LinkRules) -> Result<(), BackendError> {
-        let merged = self.add(BASE_LATENCY_ID, rules, None);
+        let merged = self.add(BASE_LATENCY_ID, &self.keyed(rules), None);
         self.backend.links()?.set_rules(&merged).await.map(drop)
     }
 
@@ -148,7 +166,7 @@ impl Network {
             if self.backend.links().is_ok_and(|it| it.acts_on_packets(link)) {
                 *rule = rule.seen_by_packet_probes();
             }
-            rule.reset = false;
+            (rule.reset, rule.drop_reply) = (false, None);
         }
         seen
     }
@@ -254,7 +272,7 @@ impl Network {
     /// Returns whether an active fault cuts `half` or limits its connections.
     pub(crate) fn refuses_connections(&self, half: &Half) -> bool {
         let active = lock(&self.active);
-        let mut rules = active.get(half).into_iter().flat_map(BTreeMap::values);
+        let mut rules = active.get(&self.key(half)).into_iter().flat_map(BTreeMap::values);
         rules.any(|rule| rule.cut || rule.connections_max.is_some())
     }
 
@@ -262,7 +280,7 @@ impl Network {
     /// The evidence starts with the traffic that the fault affected.
     pub(crate) async fn lift(&self, id: &str, rules: &LinkRules) -> Result<Evidence, LinkError> {
         // Read the counters first, because removing a kernel rule removes its counter. A failure must not stop the heal.
-        let mut affected = None;
+        let (rules, mut affected) = (&self.keyed(rules), None);
         for (plane, part) in self.tallied(rules) {
             let (counters, key) = (self.traffic(&part).await, (id.to_owned(), plane));
             let text = lock(&self.tallies)
@@ -412,6 +430,7 @@ fn merged<'a>(active: &ActiveRules, halves: impl Iterator<Item = &'a Half>) -> V
                 cut: sum.cut || rule.cut,
                 reject: sum.reject || rule.reject,
                 reset: sum.reset || rule.reset,
+                drop_reply: sum.drop_reply.or(rule.drop_reply),
                 reorder_percent: sum.reorder_percent.max(rule.reorder_percent),
                 reorder_delay: sum.reorder_delay.max(rule.reorder_delay),
                 duplicate_percent: sum.duplicate_percent.max(rule.duplicate_percent),

@@ -33,8 +33,10 @@ impl FaultKind for Delay {
         needs: &[Capability::DELAY],
         heals: true,
     };
-    const VARIANTS: &'static [Variant] =
-        &[Impact::Degradation.variant(2, "{ from: all, to: all, delay: 200ms, jitter: 100ms }")];
+    const VARIANTS: &'static [Variant] = &[
+        Impact::Degradation.variant(2, "{ from: all, to: all, delay: 200ms, jitter: 100ms }"),
+        Impact::Degradation.variant(2, "{ from: all, to: $dependency, delay: 200ms }"),
+    ];
     const LABEL: Option<&'static str> = Some("network delay");
 
     fn check(&self, _: &Topology) -> Result<(), SpecError> {

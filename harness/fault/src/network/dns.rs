@@ -14,7 +14,8 @@ pub struct Dns {
     /// What a lookup gets: `none` (a timeout), `stale` (an address that refuses connections), `withdrawn` (NXDOMAIN) or
     /// `empty`.
     pub answer: DnsAnswer,
-    /// Whose lookups are affected: those of other nodes (`peer`, the default), of clients (`client`), or `all`.
+    /// Whose lookups are affected: those of other nodes (`peer`, the default), of clients (`client`), or `all`. The systems
+    /// that depend on this one are among its clients.
     #[serde(default)]
     pub plane: Plane,
 }
@@ -55,10 +56,15 @@ impl Injector for Dns {
             ));
         }
         let evidence = fault.nodes().seen_now(format!("set for {}", names.join(", ")));
+        let own = fault.backend().network()?.is_shared().then(|| fault.system().name());
+        // If the step names another system, its own system is the one whose lookups matter.
+        let is_own = names.iter().all(|name| target::split_qualified(name).is_none());
+        let qualify = |name: String| own.map(|own| target::qualified(&name, own)).unwrap_or(name);
         server.add(
             fault.id(),
             DnsFault {
-                names,
+                names: names.into_iter().map(qualify).collect(),
+                system: own.filter(|_| is_own).map(str::to_owned),
                 answer: self.answer,
                 plane: self.plane,
             },

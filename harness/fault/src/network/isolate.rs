@@ -88,6 +88,7 @@ mod tests {
             statuses: &Observations::new(),
             running: &BTreeSet::new(),
             links: &links,
+            others: None,
             rng: &mut rng,
         });
         resolved.expect("at least one link is cut").footprint.targets

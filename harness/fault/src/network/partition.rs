@@ -192,6 +192,7 @@ impl FaultKind for Partition {
         Impact::Partition.variant(2, "{ all_nodes: true }"),
         Impact::Partition.variant(1, "{ bridge: $node }"),
         Impact::Partition.variant(2, "{ ring: true }"),
+        Impact::Partition.variant(4, "{ groups: [all, $dependency] }"),
     ];
     const LABEL: Option<&'static str> = Some("network partition");
 

@@ -31,6 +31,7 @@ impl FaultKind for Reset {
     const VARIANTS: &'static [Variant] = &[
         Impact::Partition.variant(1, "{ from: all, to: all }"),
         Impact::Degradation.variant(1, "{ from: all, to: all, plane: client }"),
+        Impact::Degradation.variant(2, "{ from: all, to: $dependency }"),
     ];
     const LABEL: Option<&'static str> = Some("connection resets");
 

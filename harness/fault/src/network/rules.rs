@@ -93,7 +93,9 @@ impl ResolveContext<'_> {
 /// Rules spare other clients only if all are on the links of zones' own clients.
 fn scope(rules: &LinkRules) -> FaultScope {
     let groups = rules.keys().map(|(link, _)| match &link.from {
-        Endpoint::Clients(zone) if zone != "all" => Some(format!("zone:{zone}")),
+        Endpoint::Clients(zone) if zone != "all" && target::split_qualified(zone).is_none() => {
+            Some(format!("zone:{zone}"))
+        }
         _ => None,
     });
     groups

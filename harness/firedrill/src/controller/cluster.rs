@@ -307,14 +307,19 @@ impl ClusterGuard {
 }
 
 fn caller_log(view: &ClusterView) -> Result<&Arc<CallerLog>, RunHandleError> {
-    let several = || not_now("a caller's operations need a scenario with exactly one system");
+    let several = || not_now("a caller's operations need a scenario with one system that no other depends on");
     view.caller.as_ref().map_or_else(several, Ok)
 }
 
 /// Adds the caller's load to `plan`, so that the analysis holds it to the same rules as any other.
 fn with_caller_load(mut plan: Plan, class: Class, rate: u32) -> Result<Plan, RunError> {
-    plan.loads.extend(plan.systems.first().map(|system| LoadSpec {
-        system: system.name.clone(),
+    let system = crate::plan::entry_system(&plan).map(str::to_owned);
+    let select = system
+        .as_ref()
+        .filter(|_| plan.systems.len() > 1)
+        .map(|it| format!("[system:{it}]"));
+    plan.loads.extend(system.map(|system| LoadSpec {
+        system,
         class,
         users: 1,
         devices: 1,
@@ -333,7 +338,7 @@ fn with_caller_load(mut plan: Plan, class: Class, rate: u32) -> Result<Plan, Run
         settings: serde_json::Map::from_iter([("sent_by".to_owned(), "caller".into())]),
     }));
     if plan.steady_state.require.is_empty() {
-        let condition = format!("{}.success >= 99%", class.name()).parse();
+        let condition = format!("{}{}.success >= 99%", class.name(), select.unwrap_or_default()).parse();
         plan.steady_state.require = vec![condition.map_err(|error| RunError::Failure(format!("{error}")))?];
     }
     Ok(plan)

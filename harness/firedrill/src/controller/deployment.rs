@@ -1,21 +1,23 @@
 //! One system under test with its backend, fault engine, workload and status pollers.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use firedrill_backend as backend;
-use firedrill_backend::{Backend, BackendConfig, Capability, Direction, LinkRule, journal::Journal};
+use firedrill_backend::{
+    Backend, BackendConfig, Capability, Direction, LinkRule, START_TIMEOUT, SharedBackend, Supervised, journal::Journal,
+};
 use firedrill_core::{
     base::{RngStreams, RunClock, boxed},
     history::{Event, GroupStatus, HarnessEvent, HarnessKind, Recorder},
-    target::{Observations, leader_of},
+    target::{Observations, leader_of, qualified},
 };
-use firedrill_fault::{Engine, EngineParts, LEASE, LinkRules};
+use firedrill_fault::{Engine, EngineParts, LEASE, LinkRules, SharedNetwork};
 use firedrill_system::{
-    Hook, HookCall, System, SystemError, SystemSpec, WorkloadContext as Clients, wait_until_healthy,
+    CommandSpec, Hook, HookCall, System, SystemError, SystemSpec, WorkloadContext as Clients, wait_until_healthy,
 };
 use firedrill_workload::{
     NoopWorkload, UserTrackers, Workload,
@@ -58,6 +60,7 @@ impl RunContext {
 /// A system with its backend, fault engine, workload and status pollers.
 pub(super) struct Deployment {
     pub(super) name: String,
+    spec: SystemSpec,
     pub(super) system: Arc<dyn System>,
     pub(super) backend: Arc<dyn Backend>,
     pub(super) engine: Engine,
@@ -84,31 +87,30 @@ impl Deployment {
         plan: &Plan,
         context: RunContext,
         program: Option<PathBuf>,
+        network: Option<&SharedNetwork>,
     ) -> Result<Self, Halt> {
         let number =
             u16::try_from(earlier.len()).map_err(|_| Halt::Failed("a run has at most 65536 systems".to_owned()))?;
         let dir = context.dir.join(super::run_dir::NODE_DATA).join(&spec.name);
-        let logs = context.dir.join("logs").join(&spec.name);
-        for path in [&dir, &logs] {
-            std::fs::create_dir_all(path)
-                .map_err(|error| Halt::Failed(format!("failed to create {}: {error}", path.display())))?;
-        }
-        let backend = backend(plan, &spec.name, logs, &context).await?;
-        backend.record_to(&context.recorder);
-        if let Some(project) = &spec.project {
-            backend.existing_containers()?.attach_project(project)?;
+        create_dir(&dir)?;
+        create_dir(&logs_of(&spec.name, &context))?;
+        let view = network.and_then(|it| it.backend().view(&spec.name));
+        let network = network.filter(|_| view.is_some());
+        let mut backend = match view {
+            Some(view) => view,
+            None => start_backend(plan, &[spec], &context).await?,
+        };
+        if let Some(delay) = spec.command().and_then(CommandSpec::restarts_after) {
+            backend = Arc::new(Supervised::new(backend, &spec.name, delay, context.clock));
         }
         if plan::shifts_clocks(plan, &spec.name) {
             backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
         }
-        if plan
-            .steps
-            .iter()
-            .any(|it| it.system == spec.name && it.fault.needs().contains(&Capability::DNS))
-        {
-            backend.name_server()?.enable();
-        }
-        let processes = tokio::spawn(record_processes(Arc::clone(&backend), context.clone()));
+        let processes = tokio::spawn(record_processes(
+            Arc::clone(&backend),
+            spec.name.clone(),
+            context.clone(),
+        ));
         let mut system = crate::plan::build_system(spec, plan.seed, program)?;
         for other in &earlier {
             system.link_to(other.as_ref());
@@ -130,18 +132,22 @@ impl Deployment {
             return Err(Halt::Driver(why));
         }
         let system: Arc<dyn System> = Arc::from(system);
-        let engine = Engine::new(EngineParts {
-            backend: Arc::clone(&backend),
-            system: Arc::clone(&system),
-            recorder: context.recorder.clone(),
-            journal: context.journal.clone(),
-            clock: context.clock,
-            streams: context.streams,
-        })
+        let engine = Engine::on_network(
+            EngineParts {
+                backend: Arc::clone(&backend),
+                system: Arc::clone(&system),
+                recorder: context.recorder.clone(),
+                journal: context.journal.clone(),
+                clock: context.clock,
+                streams: context.streams,
+            },
+            network,
+        )
         .with_lease(lease_of(plan));
         let calls_per_poll = system.driver().map_or(1, |driver| driver.shards());
         Ok(Self {
             name: spec.name.clone(),
+            spec: spec.clone(),
             system,
             backend,
             engine,
@@ -165,6 +171,9 @@ impl Deployment {
     pub(super) fn create_workload(&mut self, plan: &Plan, closures: Option<Closures>) -> Result<(), Halt> {
         let loads;
         (loads, self.shares) = load_share::split(plan, self.number);
+        if loads.is_empty() && self.is_external() {
+            return Ok(());
+        }
         // Operations that time out during a stall would look like an outage of the system.
         let timeouts = loads.iter().map(|load| load.op_timeout_ms);
         let stall_ms = timeouts.fold(plan.validity.driver_stall().as_millis(), u64::min);
@@ -244,6 +253,7 @@ impl Deployment {
             .into_iter()
             .map(|it| it.name)
             .collect();
+        self.point_name();
         self.start_together(members.clone()).await?;
         if let Some(first) = members.first() {
             run_hook(self.system.as_ref(), self.backend.as_ref(), Hook::Setup, first).await?;
@@ -272,6 +282,51 @@ impl Deployment {
             sampler.spawn_samplers(recorder, *clock, self.status_interval, &stop, &mut self.observers);
         }
         Ok(())
+    }
+
+    /// Waits until the systems that depend on this one can use it: it has a leader, and its replicas are in sync.
+    pub(super) async fn await_usable(&self) -> Result<(), Halt> {
+        let timeout = self
+            .spec
+            .lifecycle
+            .start_timeout_ms
+            .map_or(START_TIMEOUT, Duration::from_millis);
+        let (clock, deadline) = (self.context.clock, self.context.clock.now().plus(timeout));
+        if let Some(driver) = self.system.driver() {
+            driver.set_up_without_load(timeout).await.map_err(Halt::Driver)?;
+        }
+        while !self.is_ready_for_fault() {
+            if clock.now() >= deadline {
+                return Err(Halt::TimedOut(format!(
+                    "`{}` had no leader, or a replica that was not in sync, after {timeout:?}; see its logs, or raise `start_timeout`",
+                    self.name
+                )));
+            }
+            clock.sleep(POLL_INTERVAL).await;
+        }
+        self.point_name();
+        Ok(())
+    }
+
+    /// Makes the system's name lead to its leader, or else to its first entry node.
+    fn point_name(&self) {
+        let (topology, statuses) = (self.system.current_topology(), self.statuses());
+        let leader = topology.groups.keys().find_map(|group| leader_of(group, &statuses));
+        let mut nodes = leader.into_iter().chain(topology.nodes.into_iter().map(|it| it.name));
+        let node = nodes.find(|node| self.spec.command().is_some_and(|it| it.is_entry(node)));
+        let is_shared = self.backend.network().is_ok_and(|it| it.is_shared());
+        if let (true, Some(node), Ok(names)) = (is_shared, node, self.backend.name_server()) {
+            names.point(&self.name, &qualified(&node, &self.name));
+        }
+    }
+
+    /// Describes the nodes that have exited and are not ready again, if the system restarts them.
+    pub(super) fn restarting(&self) -> Vec<String> {
+        let is_supervised = self.spec.command().is_some_and(|it| it.restarts_after().is_some());
+        let (members, running) = (self.system.current_topology().nodes, self.backend.running());
+        let down = members.iter().filter(|it| is_supervised && !running.contains(&it.name));
+        down.map(|it| format!("{} of {} is restarting", it.name, self.name))
+            .collect()
     }
 
     async fn start_together(&mut self, names: Vec<String>) -> Result<(), Halt> {
@@ -353,13 +408,17 @@ impl Deployment {
         self.system.kind() == "command"
     }
 
-    /// Stops the workload, the pollers and the nodes, in that order. Returns an error that lists anything left behind.
-    pub(super) async fn close(&mut self) -> Result<(), String> {
+    /// Stops the workload and the pollers.
+    pub(super) async fn stop_clients(&mut self) {
         self.workload.shut_down().await;
         self.stop_observing.send_replace(true);
         while self.observers.join_next().await.is_some() {}
         self.engine.record_recovery_sources();
         self.engine.record_unread_damage();
+    }
+
+    /// Stops the nodes, also those of other systems on the same network. Returns an error that lists anything left behind.
+    pub(super) async fn close(&mut self) -> Result<(), String> {
         let mut teardown = self.backend.tear_down().await;
         // A start that was in progress when the run stopped finds the backend closed. Wait for it, then tear down again
         // to remove any journal entries and resources that it did not undo itself.
@@ -414,11 +473,41 @@ pub(super) fn lease_of(plan: &Plan) -> Duration {
     LEASE + Duration::from_millis(plan.steps_end_ms())
 }
 
-async fn backend(plan: &Plan, system: &str, logs: PathBuf, context: &RunContext) -> Result<Arc<dyn Backend>, Halt> {
+fn logs_of(system: &str, context: &RunContext) -> PathBuf {
+    context.dir.join("logs").join(system)
+}
+
+fn create_dir(path: &Path) -> Result<(), Halt> {
+    std::fs::create_dir_all(path).map_err(|error| Halt::Failed(format!("failed to create {}: {error}", path.display())))
+}
+
+/// Creates the network that the systems of `plan` share, if they do.
+pub(super) async fn shared_network(plan: &Plan, context: &RunContext) -> Result<Option<SharedNetwork>, Halt> {
+    let (specs, commands): (Vec<_>, Vec<_>) = plan::on_shared_network(plan).into_iter().unzip();
+    if specs.is_empty() {
+        return Ok(None);
+    }
+    specs
+        .iter()
+        .try_for_each(|it| create_dir(&logs_of(&it.name, context)))?;
+    let backend = start_backend(plan, &specs, context).await?;
+    let timeouts = specs.iter().map(|it| {
+        it.lifecycle
+            .start_timeout_ms
+            .map_or(START_TIMEOUT, Duration::from_millis)
+    });
+    let systems = Vec::from_iter(specs.iter().map(|it| it.name.as_str()).zip(commands));
+    firedrill_system::prepare_network(backend.as_ref(), &systems, timeouts.max().unwrap_or_default()).await?;
+    let names = specs.iter().map(|it| it.name.clone()).collect();
+    Ok(Some(SharedNetwork::new(SharedBackend::new(backend, names))))
+}
+
+/// Starts one backend for `systems`, of which there is at least one.
+async fn start_backend(plan: &Plan, systems: &[&SystemSpec], context: &RunContext) -> Result<Arc<dyn Backend>, Halt> {
     let config = BackendConfig {
-        system: system.to_owned(),
+        system: systems[0].name.clone(),
         scenario: plan.scenario.clone(),
-        logs,
+        logs: logs_of(&systems[0].name, context),
         clock: context.clock,
         streams: context.streams,
         journal: context.journal.clone(),
@@ -429,14 +518,27 @@ async fn backend(plan: &Plan, system: &str, logs: PathBuf, context: &RunContext)
             "the plan needs the backend `{name}`, which is not included in this build"
         )));
     };
-    Ok(backend.start(config).await?)
+    let backend = backend.start(config).await?;
+    backend.record_to(&context.recorder);
+    if let Some(project) = &systems[0].project {
+        backend.existing_containers()?.attach_project(project)?;
+    }
+    let mut steps = plan
+        .steps
+        .iter()
+        .filter(|step| systems.iter().any(|it| it.name == step.system));
+    if steps.any(|it| it.fault.needs().contains(&Capability::DNS)) {
+        backend.name_server()?.enable();
+    }
+    Ok(backend)
 }
 
-async fn record_processes(backend: Arc<dyn Backend>, context: RunContext) {
+async fn record_processes(backend: Arc<dyn Backend>, system: String, context: RunContext) {
     let mut events = backend.process_events();
     drop(backend);
     loop {
         match events.recv().await {
+            Ok(event) if event.system != system => {}
             Ok(event) => context.recorder.record(Event::Process(event)),
             Err(RecvError::Closed) => return,
             Err(RecvError::Lagged(missed)) => context.note(

@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use super::{
     analysis::{AnalysisError, LiveAnalysis},
     catch_panic::catch_panic,
-    deployment::{Deployment, RunContext},
+    deployment::{Deployment, RunContext, shared_network},
     error::Halt,
     live::RunOutcome,
     manual::manual_sequence,
@@ -326,16 +326,36 @@ impl Run {
         Ok(())
     }
 
+    /// Lays out all systems. `program` overrides the executable of embedded nodes.
+    pub(super) async fn lay_out(&mut self, context: &RunContext, mut program: Option<PathBuf>) -> Result<(), Halt> {
+        // Starting a Compose project can take minutes, so it must be interruptible.
+        let network = self
+            .channels
+            .unless_stopped(Box::pin(shared_network(&self.plan, context)))
+            .await?;
+        for spec in &self.plan.systems {
+            let program = program.take_if(|_| spec.command().is_none());
+            let lay_out = Deployment::lay_out(
+                self.systems(),
+                spec,
+                &self.plan,
+                context.clone(),
+                program,
+                network.as_ref(),
+            );
+            self.deployments
+                .push(self.channels.unless_stopped(Box::pin(lay_out)).await?);
+        }
+        Ok(())
+    }
+
     async fn execute(&mut self, context: &RunContext) -> Result<(), Halt> {
         if let Some(driver) = self.driver.take() {
             return Box::pin(manual_sequence(self, context, driver)).await;
         }
-        for spec in &self.plan.systems.clone() {
-            // Starting a Compose project can take minutes, so it must be interruptible.
-            let lay_out = Deployment::lay_out(self.systems(), spec, &self.plan, context.clone(), None);
-            let mut deployment = self.channels.unless_stopped(Box::pin(lay_out)).await?;
+        self.lay_out(context, None).await?;
+        for deployment in &mut self.deployments {
             deployment.create_workload(&self.plan, None)?;
-            self.deployments.push(deployment);
         }
         let result = sequence(self).await;
         for tracker in context.trackers.values() {
@@ -362,7 +382,10 @@ impl Run {
         // Failed heals are already in the history, with their evidence.
         self.heal_all().await;
         self.enter(Phase::TearDown);
-        for index in 0..self.deployments.len() {
+        for deployment in &mut self.deployments {
+            deployment.stop_clients().await;
+        }
+        for index in (0..self.deployments.len()).rev() {
             if let Err(left) = self.deployments[index].close().await {
                 self.note(HarnessKind::Dirty, left);
             }

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::{
     analysis::RecoveryQuery,
-    deployment::{Deployment, RunContext},
+    deployment::RunContext,
     error::{Halt, RunError},
     requests::{Action, Command, ManualDriver, RecoveryStatus, Reply},
     run::{Run, TICK, stopped},
@@ -30,11 +30,7 @@ const NO_BASELINE: &str =
 
 /// Runs the phases as the handle requests them. However it returns, the caller then heals, tears down and checks.
 pub(super) async fn manual_sequence(run: &mut Run, context: &RunContext, mut driver: ManualDriver) -> Result<(), Halt> {
-    for spec in &run.plan.systems.clone() {
-        let lay_out = Deployment::lay_out(run.systems(), spec, &run.plan, context.clone(), driver.program.take());
-        let deployment = run.channels.unless_stopped(Box::pin(lay_out)).await?;
-        run.deployments.push(deployment);
-    }
+    run.lay_out(context, driver.program.take()).await?;
     run.enter(Phase::Prepare);
     run.start_systems().await?;
     driver.up.send_replace(Some(Arc::new(cluster_view(run).await?)));
@@ -75,7 +71,8 @@ impl Run {
                 Action::CallerLoad { plan, workload } => {
                     self.plan = *plan;
                     self.freeze(context)?;
-                    let deployment = &mut self.deployments[0];
+                    let index = self.entry_index().unwrap_or(0);
+                    let deployment = &mut self.deployments[index];
                     workload.stats().follow(context.snapshots.clone());
                     deployment.engine = deployment.engine.clone().with_workload_stats(workload.stats());
                     deployment.engine.require_client_traffic();
@@ -84,8 +81,10 @@ impl Run {
                 }
                 Action::SkipLoad => {
                     self.freeze(context)?;
-                    for deployment in &self.deployments {
-                        deployment.engine.require_client_traffic();
+                    for (index, deployment) in self.deployments.iter().enumerate() {
+                        if self.entry_index().is_none_or(|entry| entry == index) {
+                            deployment.engine.require_client_traffic();
+                        }
                     }
                     return Ok(false);
                 }

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use firedrill_core::{
     base::RunClock,
     history::{Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
-    target::NodeName,
+    target::{NodeName, split_qualified},
 };
 use firedrill_workload::caller::CallerLog;
 
@@ -14,7 +14,7 @@ use super::observer::StatusCache;
 /// A node of a running cluster.
 #[derive(Clone, Debug)]
 pub struct NodeInfo {
-    /// Its name.
+    /// Its name. That of a dependency's node includes the system, as in `n1.db`.
     pub name: NodeName,
     /// Its system's name.
     pub system: String,
@@ -34,14 +34,16 @@ pub(super) struct ClusterView {
     pub(super) nodes: Vec<(NodeInfo, StatusCache)>,
     pub(super) clock: RunClock,
     pub(super) recorder: Recorder,
-    /// `None` if the run has several systems.
+    /// `None` if it is not known which of several systems users reach.
     pub(super) caller: Option<Arc<CallerLog>>,
 }
 
 impl ClusterView {
     pub(super) fn nodes(&self) -> Vec<NodeInfo> {
         let current = |(node, statuses): &(NodeInfo, StatusCache)| NodeInfo {
-            status: statuses.snapshot().remove(&node.name),
+            status: statuses
+                .snapshot()
+                .remove(split_qualified(&node.name).map_or(&*node.name, |it| it.0)),
             ..node.clone()
         };
         self.nodes.iter().map(current).collect()

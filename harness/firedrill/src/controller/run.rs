@@ -228,6 +228,12 @@ impl Run {
             .collect()
     }
 
+    /// Returns the index of the system that users reach, if there is one.
+    pub(super) fn entry_index(&self) -> Option<usize> {
+        let entry = plan::entry_system(&self.plan)?;
+        self.deployments.iter().position(|it| it.name == entry)
+    }
+
     /// Returns the workload progress of each system.
     pub(super) fn progress_by_system(&self) -> Vec<steady::SystemProgress> {
         let deployments = self.deployments.iter();
@@ -370,10 +376,12 @@ impl Run {
             .iter()
             .map(|deployment| deployment.name.as_str())
             .collect();
-        let found = match (system, names.len()) {
+        let found = match (
+            system.or(spec.implied_system().filter(|it| names.contains(it))),
+            names.len(),
+        ) {
             (_, 0) => return Err(RunError::WrongPhase("the run has no system yet".to_owned())),
-            (None, 1) => Some(0),
-            (None, _) => None,
+            (None, _) => self.entry_index(),
             (Some(system), _) => names.iter().position(|name| *name == system),
         };
         let deployment = found.map(|index| &self.deployments[index]).ok_or_else(|| {
@@ -383,7 +391,9 @@ impl Run {
                 names.join(", ")
             ))
         })?;
-        spec.check(deployment.system.topology())
+        deployment
+            .engine
+            .check(spec)
             .map_err(|error| RunError::Invalid(error.to_string()))?;
         let has_clients = |load: &LoadSpec| load.system == deployment.name && !load.settings.contains_key("sent_by");
         let unmet = match spec.info().group {

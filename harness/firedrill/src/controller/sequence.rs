@@ -14,6 +14,7 @@ use firedrill_workload::{WorkloadError, steady};
 use futures_util::future::join_all;
 
 use super::{analysis::RecoveryQuery, deployment::Deployment, error::Halt, run::Run, steps::StepRunner};
+use crate::plan;
 
 /// The drain is awaited in slices of this length, so that progress can be published in between.
 const DRAIN_SLICE: Duration = Duration::from_millis(500);
@@ -77,6 +78,13 @@ impl Run {
             .unless_stopped(async {
                 for deployment in &mut self.deployments {
                     deployment.start().await?;
+                    let name = &deployment.name;
+                    let is_dependency = self.plan.systems.iter().any(|it| it.depends_on.contains(name));
+                    let may_get_load = plan::entry_system(&self.plan) == Some(name)
+                        || self.plan.loads.iter().any(|it| it.system == *name);
+                    if is_dependency || !may_get_load {
+                        deployment.await_usable().await?;
+                    }
                 }
                 Ok(())
             })
@@ -174,12 +182,14 @@ impl Run {
                 .nodes_serving
                 .retain(|node| members.iter().any(|it| it.name == *node));
         }
-        steady::unsettled(
+        let mut unsettled = steady::unsettled(
             before,
             &self.progress_by_system(),
             &self.plan.steady_state.require,
             self.replicas_caught_up(),
-        )
+        );
+        unsettled.extend(self.deployments.iter().flat_map(Deployment::restarting));
+        unsettled
     }
 
     /// Starts asking the analysis about the recovery from a fault, or from all of them with [`RUN`].

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use firedrill_core::history::Class;
+use firedrill_core::{history::Class, target::qualified};
 use firedrill_workload::{caller::CallerLog, engine::Engine};
 
 use super::{
@@ -14,7 +14,8 @@ use super::{
 /// Makes the ports of a run's started nodes reachable.
 pub(super) async fn cluster_view(run: &mut Run) -> Result<ClusterView, Halt> {
     let mut nodes = Vec::new();
-    for deployment in &mut run.deployments {
+    let entry = run.entry_index();
+    for (index, deployment) in run.deployments.iter().enumerate() {
         let (system, backend) = (Arc::clone(&deployment.system), Arc::clone(&deployment.backend));
         for node in &system.topology().nodes {
             let (mut names, mut endpoints) = (system.port_names().into_iter(), Vec::new());
@@ -23,7 +24,10 @@ pub(super) async fn cluster_view(run: &mut Run) -> Result<ClusterView, Halt> {
                 endpoints.push((name, backend.network()?.expose(&node.name, address).await?));
             }
             let info = NodeInfo {
-                name: node.name.clone(),
+                name: match entry.is_some_and(|entry| entry != index) {
+                    true => qualified(&node.name, &deployment.name),
+                    false => node.name.clone(),
+                },
                 system: deployment.name.clone(),
                 zone: node.zone.clone(),
                 endpoints,
@@ -34,8 +38,14 @@ pub(super) async fn cluster_view(run: &mut Run) -> Result<ClusterView, Halt> {
         }
     }
     let (clock, recorder) = (run.clock, run.recorder.clone());
-    let caller = (run.deployments.len() == 1).then(|| {
-        let engine = Engine::new(&run.deployments[0].name, 0, recorder.clone(), clock, run.plan.streams());
+    let caller = entry.map(|index| {
+        let engine = Engine::new(
+            &run.deployments[index].name,
+            index as u16,
+            recorder.clone(),
+            clock,
+            run.plan.streams(),
+        );
         CallerLog::new(engine, run.plan.loads.iter().any(|load| load.class != Class::Request))
     });
     Ok(ClusterView {

@@ -27,6 +27,8 @@ pub struct Builder {
     #[cfg(feature = "docker")]
     pub(super) containers: super::container_nodes::ContainerNodes,
     top_level: Map<String, Value>,
+    /// Whether a dependency is made of testcontainers values, which a scenario cannot express.
+    has_container_dependency: bool,
     name: Option<String>,
     seed: Option<u64>,
     backend: String,
@@ -67,6 +69,14 @@ impl Cluster {
     pub fn image(image: &str) -> Builder {
         Builder::image(image)
     }
+
+    /// Returns a builder for a built-in system such as `patroni`, or for the preset file at this path.
+    pub fn preset(name: &str) -> Builder {
+        Builder {
+            system: Map::from_iter([("preset".to_owned(), name.into())]),
+            ..Builder::external()
+        }
+    }
 }
 
 impl Builder {
@@ -78,6 +88,7 @@ impl Builder {
             #[cfg(feature = "docker")]
             containers: Default::default(),
             top_level: Map::new(),
+            has_container_dependency: false,
             name: None,
             seed: None,
             backend: backend::DEFAULT.to_owned(),
@@ -179,6 +190,32 @@ impl Builder {
         self.field("stop_signal", json!(signal))
     }
 
+    /// Starts `dependency` before this system and on the same network, as the system called `name`. Commands can then use its
+    /// placeholders, such as `{db.addresses:client}`, and faults its nodes, as in `cluster.kill("db.leader".parse()?)`.
+    ///
+    /// Of `dependency`, only the system's own settings and dependencies count. The backend and the seed are this builder's.
+    pub fn depends_on(mut self, name: &str, dependency: Self) -> Self {
+        #[cfg(feature = "docker")]
+        if dependency.containers.template.is_some() || !dependency.containers.ids.is_empty() {
+            self.has_container_dependency = true;
+        }
+        self.has_container_dependency |= dependency.has_container_dependency;
+        for (name, system) in dependency
+            .top_level
+            .get("systems")
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten()
+        {
+            set(&mut self.top_level, "systems", name, system.clone());
+        }
+        set(&mut self.top_level, "systems", name, dependency.system.into());
+        if let Value::Array(names) = self.system.entry("depends_on").or_insert_with(|| json!([])) {
+            names.push(name.into());
+        }
+        self
+    }
+
     /// Sets any other field of a scenario's `system` section. See docs/scenarios.md.
     pub fn field(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.system.insert(name.to_owned(), value.into());
@@ -266,6 +303,10 @@ impl Builder {
             return Err(Error::Invalid(format!(
                 "a drill cannot set `{key}` with `Builder::scenario`; {remedy}"
             )));
+        }
+        if self.has_container_dependency {
+            let reason = "a dependency cannot be a testcontainers image or container; use `Cluster::image` for it";
+            return Err(Error::Invalid(reason.to_owned()));
         }
         let (caller, test) = program::test();
         let name = program::as_name(self.name.as_deref().unwrap_or(&caller));

@@ -31,7 +31,12 @@ impl ContainerNodes {
 
     /// Adds the template or the container ids to the system of `plan`.
     pub(super) fn add_to(self, plan: &mut Plan) -> Result {
-        let Some(SystemKind::Command(system)) = plan.systems.first_mut().map(|system| &mut system.kind) else {
+        let Some(SystemKind::Command(system)) = plan
+            .systems
+            .iter_mut()
+            .find(|it| it.name == crate::scenario::MAIN)
+            .map(|system| &mut system.kind)
+        else {
             return Ok(());
         };
         if let Some(template) = &self.template {

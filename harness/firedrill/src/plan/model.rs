@@ -1,9 +1,9 @@
 //! The plan with the systems, loads and faults of this program, and its recorded form.
 
-use firedrill_backend::{Capability, NodeKind, node_kind};
+use firedrill_backend::{self as backend, Capability, NodeKind, node_kind};
 use firedrill_core::plan::{self, Guarantee, RecordedLoad, RecordedPlan, RecordedSystem};
 use firedrill_fault::FaultSpec;
-use firedrill_system::{GuaranteeEntry, Ready, SystemKind, SystemSpec};
+use firedrill_system::{CommandSpec, GuaranteeEntry, Ready, SystemKind, SystemSpec};
 use firedrill_workload::LoadSpec;
 use serde::{Deserialize as _, Serialize};
 use serde_json::to_value;
@@ -51,6 +51,8 @@ fn record_system(system: &SystemSpec) -> serde_json::Result<RecordedSystem> {
     Ok(RecordedSystem {
         ready_over_http,
         guarantee,
+        depends_on: system.depends_on.clone(),
+        restarts: system.command().is_some_and(|it| it.restarts_after().is_some()),
         spec: to_value(system)?,
         ..RecordedSystem::new(&system.name, kind)
     })
@@ -89,4 +91,23 @@ pub(crate) fn runs_processes(plan: &Plan) -> bool {
 pub(crate) fn shifts_clocks(plan: &Plan, system: &str) -> bool {
     let mut steps = plan.steps.iter().filter(|step| step.system == system);
     steps.any(|step| step.fault.needs().contains(&Capability::WALL_CLOCK))
+}
+
+/// Returns the systems that share one network, in start order: those of kind command, if there are several. Pods and the
+/// containers of different Compose projects cannot share one.
+pub(crate) fn on_shared_network(plan: &Plan) -> Vec<(&SystemSpec, &CommandSpec)> {
+    let all = Vec::from_iter(plan.systems.iter().filter_map(|it| Some((it, it.command()?))));
+    let has_pods = backend::find(&plan.backend).is_none_or(|it| it.capabilities.contains(&Capability::PODS));
+    let is_one_project = all
+        .iter()
+        .all(|it| (&it.0.project, &it.1.compose) == (&all[0].0.project, &all[0].1.compose));
+    match all.len() > 1 && is_one_project && !has_pods {
+        true => all,
+        false => Vec::new(),
+    }
+}
+
+/// Returns the name of the system that users reach, if there is one.
+pub(crate) fn entry_system(plan: &Plan) -> Option<&str> {
+    crate::scenario::entry_system(plan.systems.iter().map(|it| (it.name.as_str(), &it.depends_on[..])))
 }

@@ -8,8 +8,9 @@ use firedrill_core::{
     base::{Expr, RngStreams, did_you_mean},
     history::Class,
     plan::{Start, SteadyState},
+    target::{self, SystemTarget},
 };
-use firedrill_fault::FaultSpec;
+use firedrill_fault::{FaultGroup, FaultSpec};
 use firedrill_system::capability;
 use firedrill_system::{System, SystemSpec};
 use firedrill_workload::{LoadSpec, PutSettings};
@@ -143,10 +144,32 @@ fn plan_step(
     id: String,
     step: &Step,
 ) -> Result<StepPlan, PlanError> {
-    let (name, system) = system_of(scenario, step.system.as_deref())?;
+    let (name, system) = system_of(scenario, scenario.system_of_step(step))?;
+    if step.fault.info().group == FaultGroup::Client && !scenario.load.is_empty() && !scenario.has_load_on(name) {
+        return Err(PlanError::Invalid(format!(
+            "step `{id}` acts on the clients of system `{name}`, which has no load; name a system that has one"
+        )));
+    }
+    let lacks_roles = |it: &&SystemTarget| {
+        let reports_roles = capabilities
+            .get(&*it.system)
+            .is_some_and(|it| it.contains(&capability::OBSERVE));
+        target::needs_observation(&it.nodes) && !reports_roles
+    };
+    if let Some(target) = step.fault.system_targets().find(lacks_roles) {
+        return Err(PlanError::Capability(format!(
+            "step `{id}` targets `{target}`, but the nodes of that system report no roles; name a node, as in `{}.n1`",
+            target.system
+        )));
+    }
     let mut available = capabilities.get(name).cloned().unwrap_or_default();
     available.extend(backend.capabilities);
-    let sends = |it: &LoadEntry| it.send.is_some() && it.system.as_deref().is_none_or(|wanted| wanted == name);
+    let sends = |it: &LoadEntry| {
+        it.send.is_some()
+            && scenario
+                .system_named(it.system.as_deref())
+                .is_some_and(|it| it.0 == name)
+    };
     let lacks_sessions = system.has_driver() && !scenario.load.iter().any(sends);
     if lacks_sessions && step.fault.needs().contains(&firedrill_system::capability::SESSIONS) {
         return Err(PlanError::Capability(format!(
@@ -234,7 +257,7 @@ pub(crate) fn check_manual_fault(fault: &FaultSpec, backend: &str, system: &dyn 
 /// Returns a backend that provides all of `missing` and can run `system`.
 fn backend_with(missing: &[Capability], system: &SystemEntry) -> Option<&'static backend::BackendInfo> {
     let own = system.command().cloned().unwrap_or_default();
-    let attaches = !own.attach.is_empty() || system.project.is_some();
+    let attaches = own.is_attached() || system.project.is_some();
     backend::ALL.iter().find(|backend| {
         !backend.is_virtual()
             && (backend.nodes == NodeKind::ExistingContainers) == attaches

@@ -4,14 +4,14 @@
 use std::path::Path;
 
 use firedrill_backend as backend;
-use firedrill_backend::{BackendInfo, Capability, NodeKind};
+use firedrill_backend::{BackendInfo, Capability, NodeKind, link_net::PROXIED_NODES_MAX};
 use firedrill_core::base::{Class, expr::Expr};
-use firedrill_fault::ProcedureStep;
+use firedrill_fault::{MoveName, ProcedureStep};
 use firedrill_system as system;
 use firedrill_system::{CommandSpec, SystemKind, SystemSpec, driver::Driver};
 use firedrill_workload::LoadSpec;
 
-use super::model::{Plan, runs_processes, shifts_clocks};
+use super::model::{Plan, on_shared_network, runs_processes, shifts_clocks};
 
 /// The requirements of a backend whose nodes do not run on this machine. Register it with `inventory::submit!`.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub fn missing(plan: &Plan) -> Option<String> {
 /// drivers' output goes to the file `log`.
 pub async fn missing_in_drivers(plan: &Plan, log: &Path) -> Option<String> {
     for spec in &plan.systems {
-        let Some(command) = command(spec) else { continue };
+        let Some(command) = spec.command() else { continue };
         let driver = match system::start_driver_alone(command, log).await {
             Ok(Some(driver)) => driver,
             Ok(None) => continue,
@@ -78,11 +78,8 @@ fn unmeasurable(plan: &Plan, loads: &[LoadSpec], driver: &Driver) -> Option<Stri
 
 /// Returns the remedy if a step on `system` must know the nodes' roles, and its `driver` does not report them.
 pub(crate) fn missing_status(plan: &Plan, system: &str, driver: &Driver) -> Option<String> {
-    let mut steps = plan
-        .steps
-        .iter()
-        .filter(|it| it.system == system && !driver.reports_status());
-    let step = steps.find(|it| it.fault.needs().contains(&system::capability::OBSERVE))?;
+    let mut steps = plan.steps.iter().filter(|_| !driver.reports_status());
+    let step = steps.find(|it| it.fault.observes(system, &it.system))?;
     Some(format!(
         "step `{}` must know the roles of the nodes, but the driver of system `{system}` does not have the feature \
          `reports_status`; name a node instead, or implement `status`",
@@ -96,22 +93,26 @@ pub fn unsupported(plan: &Plan) -> Option<String> {
     // A backend that is not in this build is reported when the run starts.
     let backend = backend::find(&plan.backend)?;
     let ignored = |spec| unsupported_setting(plan, spec).or_else(|| unused_peers(plan, spec));
-    if let Some(reason) = plan.systems.iter().find_map(ignored) {
+    if let Some(reason) = plan
+        .systems
+        .iter()
+        .find_map(ignored)
+        .or_else(|| needs_shared_network(plan))
+    {
         return Some(reason);
     }
     if preflight_of(backend).is_some() {
         return None;
     }
     let refuse = |systems: &[SystemSpec], applies: &dyn Fn(&CommandSpec) -> bool, why: &str| {
-        let system = systems.iter().find(|spec| command(spec).is_some_and(applies))?;
+        let system = systems.iter().find(|spec| spec.command().is_some_and(applies))?;
         Some(format!("system `{}` {why}", system.name))
     };
     let why = "sets `pods` or `generators`; use `--backend kubernetes`";
     if let Some(reason) = refuse(&plan.systems, &|it| it.pods.is_some() || it.generators.is_some(), why) {
         return Some(reason);
     }
-    let attaches =
-        |spec: &&SystemSpec| spec.project.is_some() || command(spec).is_some_and(|command| !command.attach.is_empty());
+    let attaches = |spec: &&SystemSpec| spec.project.is_some() || spec.command().is_some_and(CommandSpec::is_attached);
     let can_attach = backend.nodes == NodeKind::ExistingContainers;
     if let Some(system) = plan.systems.iter().find(|spec| attaches(spec) != can_attach) {
         let (name, backend) = (&system.name, backend.name);
@@ -157,7 +158,9 @@ fn missing_on_host(plan: &Plan) -> Option<String> {
         return on_packets.or_else(|| (preflight.missing)(plan));
     }
     let processes: Vec<SystemSpec> = plan.systems.iter().flat_map(|spec| variants(plan, spec)).collect();
-    let image = |spec| command(spec)?.image.as_deref();
+    fn image(spec: &SystemSpec) -> Option<&str> {
+        spec.command()?.image.as_deref()
+    }
     let images: Vec<&str> = processes.iter().filter_map(image).collect();
     // A program inside an image does not need to be installed on the host.
     let mut on_host = processes
@@ -180,7 +183,7 @@ fn missing_on_host(plan: &Plan) -> Option<String> {
 
 /// Returns why the backend would ignore a setting of `spec` that only the process backend applies.
 fn unsupported_setting(plan: &Plan, spec: &SystemSpec) -> Option<String> {
-    let command = command(spec).filter(|_| !runs_processes(plan))?;
+    let command = spec.command().filter(|_| !runs_processes(plan))?;
     let settings = [
         ("isolation", command.isolation.is_some()),
         ("egress", !command.egress.is_empty()),
@@ -196,9 +199,42 @@ fn unsupported_setting(plan: &Plan, spec: &SystemSpec) -> Option<String> {
     ))
 }
 
+/// Returns why a step or a placeholder cannot reach another system.
+fn needs_shared_network(plan: &Plan) -> Option<String> {
+    let shared = on_shared_network(plan);
+    let is_shared = |name: &str| shared.iter().any(|it| it.0.name == name);
+    let step = plan.steps.iter().find(|step| {
+        let mut others = step.fault.system_targets().map(|it| &*it.system);
+        (step.fault.crosses_from(&step.system) || step.fault.is::<MoveName>())
+            && !(is_shared(&step.system) && others.all(is_shared))
+    });
+    let names_other = |spec: &&SystemSpec| {
+        let names = spec.command().map(CommandSpec::placeholders).unwrap_or_default();
+        let mut prefixes = names.iter().filter_map(|name| name.split_once('.'));
+        !is_shared(&spec.name) && prefixes.any(|it| spec.depends_on.iter().any(|other| other == it.0))
+    };
+    let system = plan
+        .systems
+        .iter()
+        .filter(|it| !it.depends_on.is_empty())
+        .find(names_other);
+    let what = step
+        .map(|it| format!("step `{}`", it.id))
+        .or(system.map(|it| format!("a placeholder of system `{}`", it.name)))?;
+    Some(format!(
+        "{what} needs systems that share a network; use several systems of kind command, as processes, as containers or in one Compose project"
+    ))
+}
+
+/// Returns why the nodes of `own` get no namespaces. The systems on one network either all have them, or none has.
+fn why_not_isolated(plan: &Plan, own: &CommandSpec) -> Option<&'static str> {
+    let others = on_shared_network(plan).into_iter().map(|it| it.1);
+    std::iter::once(own).chain(others).find_map(system::why_not_isolated)
+}
+
 /// Returns why the `peers` template of `spec` has no effect, if neither the system nor a step uses it.
 fn unused_peers(plan: &Plan, spec: &SystemSpec) -> Option<String> {
-    let command = command(spec).filter(|command| !command.peers.is_empty())?;
+    let command = spec.command().filter(|command| !command.peers.is_empty())?;
     let steps = plan.steps.iter().filter(|step| step.system == spec.name);
     let commands = Vec::from_iter(steps.flat_map(|step| step.fault.commands()));
     let templates = serde_json::to_string(&(command, commands)).ok()?;
@@ -212,7 +248,7 @@ fn unused_peers(plan: &Plan, spec: &SystemSpec) -> Option<String> {
 
 /// Returns one spec for each distinct process that `plan` may start on the nodes of `spec`.
 fn variants(plan: &Plan, spec: &SystemSpec) -> Vec<SystemSpec> {
-    let Some(command) = command(spec) else {
+    let Some(command) = spec.command() else {
         return vec![spec.clone()];
     };
     let steps = plan.steps.iter().filter(|it| it.system == spec.name);
@@ -230,7 +266,7 @@ fn variants(plan: &Plan, spec: &SystemSpec) -> Vec<SystemSpec> {
 
 /// Returns why an upgrade or a replacement would not do what it says. `images` is whether the backend runs images.
 fn unsupported_operation(plan: &Plan, spec: &SystemSpec, images: bool) -> Option<String> {
-    let command = command(spec)?;
+    let command = spec.command()?;
     let mut releases = command.releases.iter().filter(|_| !images);
     if let Some((name, _)) = releases.find(|(_, it)| it.image.is_some() && it.command.is_none() && it.program.is_none())
     {
@@ -253,7 +289,7 @@ fn unsupported_operation(plan: &Plan, spec: &SystemSpec, images: bool) -> Option
 pub fn proxy_fallback(plan: &Plan, system: &SystemSpec) -> Option<String> {
     let (why, covered) = match &system.kind {
         _ if !runs_processes(plan) => return None,
-        SystemKind::Command(command) => (system::why_not_isolated(command)?, " to `{address:...}`"),
+        SystemKind::Command(command) => (why_not_isolated(plan, command)?, " to `{address:...}`"),
         SystemKind::Registered(_) => (backend::process::namespaces_unavailable()?, ""),
     };
     Some(format!(
@@ -264,9 +300,9 @@ pub fn proxy_fallback(plan: &Plan, system: &SystemSpec) -> Option<String> {
 }
 
 fn missing_namespaces(plan: &Plan, spec: &SystemSpec) -> Option<String> {
-    let (command, on_host) = (command(spec)?, runs_processes(plan));
+    let (command, on_host) = (spec.command()?, runs_processes(plan));
     if on_host
-        && system::why_not_isolated(command).is_none()
+        && why_not_isolated(plan, command).is_none()
         && let Some(port) = system::ambiguous_port(command, &backend::procfs::listening_ports())
     {
         return Some(format!(
@@ -278,9 +314,17 @@ fn missing_namespaces(plan: &Plan, spec: &SystemSpec) -> Option<String> {
     let mut steps = plan.steps.iter().filter(|step| step.system == spec.name);
     let step = steps.find(|step| step.fault.needs().contains(&Capability::PACKETS));
     let setting = system::needs_namespaces(command).filter(|_| on_host);
+    let nodes: usize = plan
+        .systems
+        .iter()
+        .filter_map(SystemSpec::command)
+        .map(|it| it.nodes.len())
+        .sum();
+    let size = (on_host && nodes >= PROXIED_NODES_MAX).then(|| format!("a run with {nodes} nodes"));
     let what = step
         .map(|step| format!("step `{}`", step.id))
-        .or(setting.map(str::to_owned))?;
+        .or(setting.map(str::to_owned))
+        .or(size)?;
     if !on_host {
         return Some(format!(
             "{what} acts on packets, which needs namespaces; use `--backend process`"
@@ -289,13 +333,6 @@ fn missing_namespaces(plan: &Plan, spec: &SystemSpec) -> Option<String> {
     Some(format!(
         "{what} needs each node of system `{}` in its own namespaces, but {}; see docs/isolation.md",
         spec.name,
-        system::why_not_isolated(command)?
+        why_not_isolated(plan, command)?
     ))
-}
-
-const fn command(spec: &SystemSpec) -> Option<&CommandSpec> {
-    match &spec.kind {
-        SystemKind::Command(command) => Some(command),
-        _ => None,
-    }
 }

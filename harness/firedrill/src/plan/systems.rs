@@ -36,10 +36,12 @@ pub(super) fn registered_info(spec: &RegisteredSpec) -> Option<&'static SystemIn
 /// Returns all systems in start order. `path` is the scenario file's path.
 pub(crate) fn systems(scenario: &Scenario, path: &str) -> Result<Vec<SystemSpec>, PlanError> {
     let mut systems = scenario.systems();
-    systems.sort_by_key(|(_, system)| {
-        system
+    systems.sort_by_key(|(name, system)| {
+        let is_late = system
             .registered_settings()
-            .is_some_and(SystemSettings::depends_on_other_system)
+            .is_some_and(SystemSettings::depends_on_other_system);
+        // A system has more dependencies than any of its dependencies has.
+        (scenario.dependencies_of(name).len(), is_late)
     });
     let to_spec = |(name, system)| plan_system(scenario, name, system, path);
     systems.into_iter().map(to_spec).collect()
@@ -69,6 +71,7 @@ fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str
             stop_signal: system.command().and_then(|own| own.stop_signal),
         },
         project: system.project.clone(),
+        depends_on: scenario.dependencies_of(name).into_iter().map(str::to_owned).collect(),
     })
 }
 

@@ -76,10 +76,9 @@ fn labelled<'a>(label: &str, texts: impl IntoIterator<Item = &'a String>) -> imp
 }
 
 fn system_text(system: &SystemSpec) -> String {
-    match &system.project {
-        Some(project) => format!("{}, in the Compose project {project}", kind_text(system)),
-        None => kind_text(system),
-    }
+    let project = system.project.iter().map(|it| format!(", in the Compose project {it}"));
+    let order = (!system.depends_on.is_empty()).then(|| format!(", starts after {}", system.depends_on.join(" and ")));
+    std::iter::once(kind_text(system)).chain(project).chain(order).collect()
 }
 
 fn kind_text(system: &SystemSpec) -> String {

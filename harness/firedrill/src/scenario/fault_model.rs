@@ -67,13 +67,13 @@ impl Default for FaultModel {
 }
 
 impl FaultModel {
-    pub(super) fn validate(&self, findings: &mut Findings<'_>) {
+    pub(super) fn validate(&self, path: &str, findings: &mut Findings<'_>) {
         let kinds = Vec::from_iter(firedrill_fault::all().iter().map(|it| it.name));
         for (index, name) in self.exclude.iter().enumerate() {
-            findings.check_known(&format!("fault_model.exclude[{index}]"), "fault", name, &kinds);
+            findings.check_known(&format!("{path}.exclude[{index}]"), "fault", name, &kinds);
         }
         findings.check_range(
-            "fault_model.longest",
+            &format!("{path}.longest"),
             self.longest,
             HumanDuration::from_secs(2)..=HumanDuration::from_secs(600),
         );

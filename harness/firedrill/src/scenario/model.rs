@@ -1,6 +1,6 @@
 //! The top-level data model of a scenario file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use firedrill_core::{
     base::HumanDuration,
@@ -41,10 +41,11 @@ pub struct Scenario {
     /// What the scenario models and what it omits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scope: Option<Scope>,
-    /// The system under test. Set either this or `systems`.
+    /// The system under test, which is called `main`. Required unless `systems` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<SystemEntry>,
-    /// Several systems under test, by name. Each load and step must then name its system.
+    /// Further systems, by name, such as the database in `depends_on`. Those of kind command share one network. A load or step
+    /// that names no system goes to `main`, or else to the only system that no other depends on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub systems: Option<BTreeMap<String, SystemEntry>>,
     /// The operations that clients issue. Required unless a preset provides them.
@@ -93,6 +94,21 @@ pub struct Scenario {
     pub on_system: Option<String>,
 }
 
+/// The name of the system under the key `system`.
+pub const MAIN: &str = "main";
+
+/// Returns the system that users reach: `main`, or else the only one that no other depends on. Each of `systems` is a name with
+/// its dependencies.
+pub(crate) fn entry_system<'a>(systems: impl Iterator<Item = (&'a str, &'a [String])> + Clone) -> Option<&'a str> {
+    let is_dependency = |name: &str| systems.clone().any(|it| it.1.iter().any(|it| it == name));
+    let mut names = systems.clone().map(|it| it.0);
+    match Vec::from_iter(names.clone().filter(|name| !is_dependency(name)))[..] {
+        _ if names.any(|name| name == MAIN) => Some(MAIN),
+        [only] => Some(only),
+        _ => None,
+    }
+}
+
 const fn drain() -> HumanDuration {
     HumanDuration::from_secs(30)
 }
@@ -105,7 +121,7 @@ impl Scenario {
     /// Returns the systems by name. A single system is called `main`.
     #[must_use]
     pub fn systems(&self) -> Vec<(&str, &SystemEntry)> {
-        let single = self.system.iter().map(|system| ("main", system));
+        let single = self.system.iter().map(|system| (MAIN, system));
         let several = self
             .systems
             .iter()
@@ -114,15 +130,48 @@ impl Scenario {
         single.chain(several).collect()
     }
 
-    /// Returns the system called `name`, or the only system if `name` is `None`.
+    /// Returns the system called `name`. The default is the one that users reach: see [`entry_system`].
     #[must_use]
     pub fn system_named(&self, name: Option<&str>) -> Option<(&str, &SystemEntry)> {
         let systems = self.systems();
-        match name {
-            Some(name) => systems.into_iter().find(|(known, _)| *known == name),
-            None if systems.len() == 1 => systems.first().copied(),
-            None => None,
+        let name = name.or_else(|| entry_system(systems.iter().map(|(name, it)| (*name, &it.depends_on[..]))))?;
+        systems.into_iter().find(|(known, _)| *known == name)
+    }
+
+    /// Returns the name of the system that `step` names, by its key `system` or by its targets.
+    #[must_use]
+    pub fn system_of_step<'a>(&self, step: &'a Step) -> Option<&'a str> {
+        let implied = step
+            .fault
+            .implied_system()
+            .filter(|name| self.system_named(Some(name)).is_some());
+        step.system.as_deref().or(implied)
+    }
+
+    /// Returns the systems that `name` depends on, directly or through others. In a cycle, they include `name`.
+    #[must_use]
+    pub fn dependencies_of(&self, name: &str) -> BTreeSet<&str> {
+        let (mut found, mut pending) = (BTreeSet::new(), vec![name]);
+        while let Some(name) = pending.pop() {
+            let direct = self
+                .system_named(Some(name))
+                .into_iter()
+                .flat_map(|it| &it.1.depends_on);
+            for name in direct {
+                pending.extend(found.insert(name.as_str()).then_some(name.as_str()));
+            }
         }
+        found
+    }
+
+    /// Returns whether a load goes to the system called `name`.
+    #[must_use]
+    pub fn has_load_on(&self, name: &str) -> bool {
+        let mut systems = self
+            .load
+            .iter()
+            .filter_map(|it| self.system_named(it.system.as_deref()));
+        systems.any(|it| it.0 == name)
     }
 
     /// Returns each fault's ID, its step, and the number of earlier repetitions of that step. An ID is the step number,

@@ -7,8 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 use super::Name;
 
-/// Maximum nodes per system.
-pub const NODES_MAX: usize = 15;
+/// Maximum nodes of all systems together.
+pub const NODES_MAX: usize = 128;
 
 /// The nodes of a system, as a count or a list of names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]

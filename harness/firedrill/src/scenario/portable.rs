@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use firedrill_core::base::Exit;
+use firedrill_core::base::{Exit, Name, did_you_mean};
 use serde_json::{Value, json};
 
 use super::{
@@ -39,22 +39,35 @@ impl OnSystemError {
 }
 
 impl LoadedScenario {
-    /// Returns this scenario on `system`: the name of a preset, or the path of a preset file or of a scenario.
+    /// Returns this scenario on `system`: the name of a preset, or the path of a preset file or of a scenario. A
+    /// suffix such as `:db` names the one of its systems that the faults hit.
     ///
     /// # Errors
     /// Fails if the scenario has neither a `portable` section nor a preset, if the system lacks a key that every
     /// timeline needs, or if the result is invalid.
     pub fn on_system(&self, system: &str) -> Result<Self, OnSystemError> {
-        let (mut merged, system_text) = system_sections(system)?;
+        let (source, hit) = split_system_to_hit(system);
+        let (mut merged, system_text) = system_sections(source)?;
+        let hit = match merged.get("systems") {
+            None if hit.is_none() => None,
+            _ => system_to_hit(source, hit)?.filter(|name| merged["systems"].get(name).is_some()),
+        };
         let mut file = untyped(&self.path, &self.text)?;
         keep_spelling(&mut file, &self.text);
         let own_preset = file["system"].as_object_mut().and_then(|keys| keys.remove("preset"));
         let mut prefix = Vec::new();
         if let Some(portable) = &self.scenario.portable {
-            let (index, replay) = self.replay(portable, &file, &merged, system)?;
+            let mut sections = merged.clone();
+            if let Some(hit) = &hit {
+                sections["system"] = merged["systems"][hit].clone();
+            }
+            let (index, mut replay) = self.replay(portable, &file, &sections, system)?;
+            if let Some(hit) = &hit {
+                move_to(&mut replay, hit);
+            }
             prefix = ["portable", "timelines", &index.to_string()].map(str::to_owned).into();
             file = replay;
-        } else if own_preset.is_none() {
+        } else if own_preset.is_none() || hit.is_some() {
             return Err(OnSystemError::Unsupported(format!(
                 "{} runs only on its own system; omit `--system`, or give it a `portable` section or a `preset`",
                 self.path
@@ -69,7 +82,7 @@ impl LoadedScenario {
             prefix: &prefix,
         };
         let other = system_text.as_deref().map(|text| Source {
-            path: system,
+            path: source,
             text,
             prefix: &[],
         });
@@ -77,7 +90,8 @@ impl LoadedScenario {
         let read = |value: &Value| read_merged(&self.path, value, Driver::Steps, &sources);
         if let Some(PortableEntry { min_nodes, .. }) = self.scenario.portable {
             let mut steps = std::mem::replace(&mut merged["steps"], json!([]));
-            let entry = read(&without_step_budgets(merged.clone()))?.scenario.system;
+            let scenario = read(&without_step_budgets(merged.clone()))?.scenario;
+            let entry = scenario.system_named(hit.as_deref()).map(|it| it.1.clone());
             let spares = entry.as_ref().map(|it| it.spare_names()).unwrap_or_default();
             let nodes = entry.as_ref().map_or(0, |it| it.topology().nodes.len()) - spares.len();
             if nodes < min_nodes as usize {
@@ -151,6 +165,37 @@ impl LoadedScenario {
     }
 }
 
+/// Splits a value of `--system` such as `shop.yaml:db` into the file or preset, and the name of the system that faults hit.
+#[must_use]
+pub fn split_system_to_hit(system: &str) -> (&str, Option<&str>) {
+    let split = system
+        .rsplit_once(':')
+        .filter(|it| it.1.parse::<Name>().is_ok() && !Path::new(system).is_file());
+    split.map_or((system, None), |(source, hit)| (source, Some(hit)))
+}
+
+/// Returns the name of the system of `source` that faults hit.
+fn system_to_hit(source: &str, hit: Option<&str>) -> Result<Option<String>, ScenarioError> {
+    let alone = system_alone(&hit.map_or_else(|| source.to_owned(), |hit| format!("{source}:{hit}")))?;
+    Ok(alone.scenario.system_named(hit).map(|it| it.0.to_owned()))
+}
+
+/// Makes a replay act on the system `hit`. Faults of clients stay with the system that has the load.
+fn move_to(replay: &mut Value, hit: &str) {
+    let own = replay.as_object_mut().and_then(|it| it.remove("system"));
+    replay["systems"] = json!({ hit: own });
+    for step in replay["steps"].as_array_mut().into_iter().flatten() {
+        let mut kinds = step
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter_map(|it| firedrill_fault::find(it.0));
+        if kinds.all(|kind| kind.group != firedrill_fault::FaultGroup::Client) {
+            step["system"] = hit.into();
+        }
+    }
+}
+
 /// Returns whether `sections` has the key in `need`, with the value that follows any `=`. A list has its length as its value.
 fn meets(sections: &Value, need: &str) -> bool {
     match need.split_once('=') {
@@ -177,6 +222,7 @@ fn without_step_budgets(mut scenario: Value) -> Value {
 /// # Errors
 /// Fails if there is no such system, or if it is invalid or has no load.
 pub fn system_alone(system: &str) -> Result<LoadedScenario, ScenarioError> {
+    let (system, hit) = split_system_to_hit(system);
     let (mut merged, text) = system_sections(system)?;
     merge(
         &mut merged,
@@ -187,7 +233,19 @@ pub fn system_alone(system: &str) -> Result<LoadedScenario, ScenarioError> {
         text,
         prefix: &[],
     });
-    read_merged(system, &without_step_budgets(merged), Driver::Steps, source.as_slice())
+    let alone = read_merged(system, &without_step_budgets(merged), Driver::Steps, source.as_slice())?;
+    if alone.scenario.system_named(hit).is_some() {
+        return Ok(alone);
+    }
+    let names = Vec::from_iter(alone.scenario.systems().into_iter().map(|it| it.0));
+    Err(match hit {
+        Some(hit) => ScenarioError::for_file(system, format!("there is no system `{hit}`"), &did_you_mean(hit, names)),
+        None => ScenarioError::for_file(
+            system,
+            "it has several systems",
+            &format!("name the one to hit, as in `{system}:{}`", names[0]),
+        ),
+    })
 }
 
 /// Returns the scenario sections that `system` provides, and its text if it is a file.
@@ -207,7 +265,15 @@ fn system_sections(system: &str) -> Result<(Value, Option<String>), ScenarioErro
     }
     keep_spelling(&mut file, &text);
     if is_scenario && let Some(keys) = file.as_object_mut() {
-        let kept = ["system", "load", "steady_state", "settle", "drain_timeout", "expect"];
+        let kept = [
+            "system",
+            "systems",
+            "load",
+            "steady_state",
+            "settle",
+            "drain_timeout",
+            "expect",
+        ];
         keys.retain(|key, _| kept.contains(&key.as_str()));
         // Its own budgets refer to its own steps. Those of its preset still hold.
         if let Some(expect) = keys.get_mut("expect").and_then(Value::as_object_mut) {
@@ -230,8 +296,10 @@ fn substitute(value: &mut Value, variable: &str, name: &str) {
 
 /// Returns a valid scenario name such as `whatsapp-2014-vlan-on-nats`, which keeps the runs of each system apart.
 fn name_on(scenario: &str, system: &str) -> String {
-    let stem = Path::new(system).file_stem().unwrap_or_default().to_string_lossy();
-    let name = format!("{scenario}-on-{stem}").to_ascii_lowercase();
+    let (source, hit) = split_system_to_hit(system);
+    let stem = Path::new(source).file_stem().unwrap_or_default().to_string_lossy();
+    let hit = hit.map(|hit| format!("-{hit}")).unwrap_or_default();
+    let name = format!("{scenario}-on-{stem}{hit}").to_ascii_lowercase();
     let valid = |letter: char| if letter.is_ascii_alphanumeric() { letter } else { '-' };
     name.chars().map(valid).take(64).collect()
 }

@@ -91,14 +91,18 @@ impl Preset {
 
 /// Returns the scenario sections that the preset file `file` provides, with paths that are valid in any directory.
 pub(super) fn sections(path: &str, text: &str, file: &Value) -> Result<Value, ScenarioError> {
-    let known = || ["description", "install", "system"].into_iter().chain(DEFAULTS);
+    let known = || {
+        ["description", "install", "system", "systems"]
+            .into_iter()
+            .chain(DEFAULTS)
+    };
     let mut sections = file.as_object().cloned().unwrap_or_default();
     if let Some(key) = sections.keys().find(|key| !known().any(|known| known == *key)) {
         let message = format!("unknown key `{key}`; {}", did_you_mean(key, known()));
         let location = locate(text, options(), std::slice::from_ref(key), true);
         return Err(ScenarioError::located(path, text, location, &message));
     }
-    if !file["system"].is_object() {
+    if !file["system"].is_object() && !file["systems"].is_object() {
         let help = "add `system: { kind: command, ... }`";
         return Err(ScenarioError::for_file(path, "the file defines no system", help));
     }
@@ -107,8 +111,14 @@ pub(super) fn sections(path: &str, text: &str, file: &Value) -> Result<Value, Sc
         sections["system"]["install"] = install;
     }
     let mut sections = Value::from(sections);
-    for pointer in ["/system/compose", "/system/tls/ca"] {
-        if let Some(Value::String(relative)) = sections.pointer_mut(pointer)
+    let several = file["systems"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .map(|it| format!("/systems/{}", it.0));
+    let systems = several.chain(["/system".to_owned()]);
+    for pointer in systems.flat_map(|system| ["compose", "tls/ca"].map(|key| format!("{system}/{key}"))) {
+        if let Some(Value::String(relative)) = sections.pointer_mut(&pointer)
             && let Ok(absolute) = std::path::absolute(Path::new(path).with_file_name(&relative))
         {
             *relative = absolute.display().to_string();
@@ -215,7 +225,7 @@ fn expand_at(
     if systems_of(file).all(|system| system.get("preset").is_none()) {
         return Ok(None);
     }
-    let (mut file, mut files) = (file.clone(), Vec::new());
+    let (mut file, mut files, mut dependencies) = (file.clone(), Vec::new(), serde_json::Map::new());
     keep_spelling(&mut file, text);
     // Fills in the system at `keys`, and returns the preset's other sections.
     let mut fill = |system: &mut Value, keys: &[&str]| -> Result<Value, ScenarioError> {
@@ -252,11 +262,19 @@ fn expand_at(
         };
         merge(&mut sections["system"], system);
         *system = sections["system"].take();
+        if let Some(Value::Object(systems)) = sections.as_object_mut().and_then(|it| it.remove("systems")) {
+            dependencies.extend(systems);
+        }
         Ok(sections)
     };
     let several = file.get_mut("systems").and_then(Value::as_object_mut);
     for (name, system) in several.into_iter().flatten() {
-        fill(system, &["systems", name])?;
+        if let Some(model) = fill(system, &["systems", name])?.get("fault_model") {
+            let own = std::mem::replace(&mut system["fault_model"], model.clone());
+            if own.is_object() {
+                merge(&mut system["fault_model"], &own);
+            }
+        }
     }
     if let Some(system) = file.get_mut("system") {
         let mut defaults = fill(system, &["system"])?;
@@ -264,6 +282,16 @@ fn expand_at(
         if driver == Driver::Steps {
             merge(&mut defaults, &file);
             file = defaults;
+        }
+    }
+    // An entry with its own kind or preset replaces the dependency that a preset brings. Any other changes it.
+    for (name, mut dependency) in dependencies {
+        if file["systems"].is_null() || file["systems"].is_object() {
+            let own = &mut file["systems"][name];
+            if own.is_null() || (own.is_object() && own["kind"].is_null()) {
+                merge(&mut dependency, &own.as_object().cloned().unwrap_or_default().into());
+                *own = dependency;
+            }
         }
     }
     Ok(Some(Expanded { value: file, files }))
@@ -277,13 +305,13 @@ pub(super) fn add_to_schema(schema: &mut Value) {
             "description": "Starts from a built-in system (see `firedrill list presets`), or from a preset file such as \
                 `./ours.yaml`, relative to this file. The other keys override it: maps \
                 merge by key, null removes a key, and other values replace the preset's. With `system`, the preset also \
-                gives defaults for `load`, `steady_state`, `settle`, `drain_timeout`, `status_interval`, `expect` and `fault_model`.",
+                gives defaults for `load`, `steady_state`, `settle`, `drain_timeout`, `status_interval`, `expect` and `fault_model`. \
+    A preset of an application brings its dependencies as entries of `systems`.",
             "type": "string",
             "pattern": format!(r"^({})$|/|\.ya?ml$", names.join("|")),
             "examples": names,
         } },
         "required": null,
-        "anyOf": [{ "required": ["kind"] }, { "required": ["preset"] }],
     });
     merge(schema, &patch);
 }

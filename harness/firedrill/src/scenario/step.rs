@@ -38,7 +38,8 @@ pub struct Step {
     /// Delays each repetition by a random time up to this, drawn from the seed. Defaults to 0s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jitter: Option<HumanDuration>,
-    /// Name of the system, if there are several.
+    /// Name of the system, if there are several. Defaults to the one that the targets name, as in `kill: db.leader`, or else to
+    /// the one that users reach.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<String>,
 }

@@ -24,6 +24,7 @@ use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use super::{
+    fault_model::FaultModel,
     findings::Findings,
     nodes::{NODES_MAX, Nodes},
 };
@@ -65,6 +66,13 @@ pub struct SystemEntry {
     /// period applies instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tear_down_timeout: Option<HumanDuration>,
+    /// The systems that must be ready before this one starts, such as `[db]`. Its commands can use their placeholders, and
+    /// their faults may affect all its clients. Defaults to none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub depends_on: Vec<String>,
+    /// What this system promises to survive, if that differs from the scenario's `fault_model`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault_model: Option<FaultModel>,
     /// The keys of its kind.
     #[serde(flatten)]
     own: KindKeys,
@@ -84,6 +92,8 @@ const COMMON_KEYS: &[&str] = &[
     "start_timeout",
     "stop_timeout",
     "tear_down_timeout",
+    "depends_on",
+    "fault_model",
 ];
 
 impl SystemEntry {

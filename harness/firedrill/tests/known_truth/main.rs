@@ -185,6 +185,17 @@ impl Run {
         }
     }
 
+    /// The same holds for the recovery of a dependency, and for what the application adds to it.
+    fn check_dependency(&self, problems: &mut Vec<String>) {
+        let (script, found) = (&self.script, &self.results.dependencies);
+        assert_eq!(found.len(), script.faults.len() * usize::from(script.on_dependency));
+        for (index, it) in found.iter().enumerate().filter(|_| script.is_complete(&self.log)) {
+            let (own, added) = script.dependency_truth(&self.log, index);
+            problems.extend(compare(&format!("db[{}]", it.fault), it.dependency_ms, own));
+            problems.extend(added.and_then(|added| compare(&format!("added[{}]", it.fault), it.added_ms, added)));
+        }
+    }
+
     /// The SLO's success ratio and the number of lost writes are those in the target's log.
     fn check_counts(&self, problems: &mut Vec<String>) {
         let (served, from) = (&self.log.served, self.log.injected[0]);
@@ -307,16 +318,21 @@ async fn check_seeds(first: usize) {
         } else {
             script.variant()
         };
-        let runs = [Run::of(script).await, Run::of(second).await];
+        let third = (seed % 4 == 3).then(|| script.on_dependency());
+        let mut runs = Vec::new();
+        for script in [script, second].into_iter().chain(third) {
+            runs.push(Run::of(script).await);
+        }
         for (index, run) in runs.iter().enumerate() {
             let mut problems = Vec::new();
             run.check_metrics(&mut problems);
             run.check_details(&mut problems);
             check_relations(&run.results.rows, run.script.limit(), &mut problems);
+            run.check_dependency(&mut problems);
             run.check_counts(&mut problems);
             run.check_load(&mut problems);
             run.check_verdict(&mut problems);
-            if index > 0 && is_stricter {
+            if index == 1 && is_stricter {
                 runs[0].check_against(run, &mut problems);
             }
             (complete, count) = (complete + u32::from(run.script.is_complete(&run.log)), count + 1);

@@ -104,6 +104,8 @@ pub(crate) struct Script {
     settle_timeout: f64,
     pub(crate) faults: Vec<Fault>,
     pub(crate) budgets: Vec<Budget>,
+    /// Whether the faults hit `db`, which has no load and holds any replicas, while their effects show in `main`.
+    pub(crate) on_dependency: bool,
 }
 
 /// An operation in the target's own log.
@@ -199,6 +201,7 @@ impl Script {
             settle_timeout: pick(rng, &[12_000.0, 60_000.0]),
             faults: Vec::new(),
             budgets: Vec::new(),
+            on_dependency: false,
         };
         if seed.is_multiple_of(8) {
             script.kind = Kind::Registers;
@@ -350,6 +353,48 @@ impl Script {
         variant
     }
 
+    /// Returns the script for a third run of some seeds, in which the faults hit a dependency. Their effects still begin late,
+    /// outlast the heal and relapse.
+    pub(crate) fn on_dependency(&self) -> Self {
+        let mut script = if self.seed % 8 == 3 {
+            self.variant()
+        } else {
+            self.clone()
+        };
+        for fault in &mut script.faults {
+            (fault.stall, fault.is_masked) = (None, false);
+        }
+        Self {
+            on_dependency: true,
+            ..script
+        }
+    }
+
+    /// Returns when the dependency was usable again after the fault with this index, and how much later `main` recovered.
+    pub(crate) fn dependency_truth(&self, log: &Log, index: usize) -> (Truth, Option<Truth>) {
+        let own = match self.faults[index].election {
+            Some(election) => Truth::exactly(election.failover, 2.0 * STATUS_GAP),
+            None => Truth {
+                resolution: RESOLUTION,
+                ..Truth::exactly(log.healed[index] - log.injected[index], RESOLUTION)
+            },
+        };
+        let classes = self
+            .classes()
+            .iter()
+            .map(|class| self.truth_of(log, class, index, "time_to_recover"));
+        let added = classes.collect::<Option<Vec<_>>>().map(|all| {
+            let largest = |part: fn(&Truth) -> f64| all.iter().map(part).fold(0.0, f64::max);
+            Truth {
+                low: (largest(|it| it.low) - own.high).max(0.0),
+                high: (largest(|it| it.high) - own.low).max(0.0),
+                width_max: largest(|it| it.width_max) + own.width_max,
+                resolution: 2.0 * RESOLUTION,
+            }
+        });
+        (own, added)
+    }
+
     /// Returns whether a stall masks the outage of the last fault.
     pub(crate) fn is_masked(&self) -> bool {
         self.faults.last().is_some_and(|fault| fault.is_masked)
@@ -393,6 +438,14 @@ impl Script {
         };
         let probe = self.probe.map(|rate| format!(", probe: {rate}/s")).unwrap_or_default();
         let (mut require, mut steps, mut budgets) = (String::new(), String::new(), String::new());
+        let (hit, depends_on, systems) = match self.on_dependency {
+            true => (
+                ", system: db",
+                ", depends_on: [db]",
+                format!("systems: {{ db: {{ kind: known_truth, nodes: 1, target: {target} }} }}\n"),
+            ),
+            false => Default::default(),
+        };
         for class in self.classes() {
             write!(require, "'{class}.success >= {:.3}%', ", self.success_percent).unwrap();
             require.extend(self.p99.map(|p99| format!("'{class}.p99 < {p99}ms', ")));
@@ -400,7 +453,7 @@ impl Script {
         for (index, Fault { at, lasts, .. }) in self.faults.iter().enumerate() {
             writeln!(
                 steps,
-                "  - {{ at: {at:.0}ms, misbehave: {index}, heal_after: {lasts}ms }}"
+                "  - {{ at: {at:.0}ms, misbehave: {index}, heal_after: {lasts}ms{hit} }}"
             )
             .unwrap();
         }
@@ -417,8 +470,8 @@ impl Script {
 name: known-truth
 description: A generated scenario.
 seed: {}
-system: {{ kind: known_truth, nodes: 1, target: {target} }}
-load:
+system: {{ kind: known_truth, nodes: 1, target: {target}{depends_on} }}
+{systems}load:
   - {{ {load}, rate: {rate}, timeout: {}ms, retry: {{ attempts: 1, base: 1ms, cap: 1ms }}{probe} }}
 steady_state: {{ for: 2s, require: [{require}] }}
 steps:
@@ -545,6 +598,7 @@ expect:
         let polled = |time: fn(Election) -> f64, width_max: f64| {
             fault
                 .election
+                .filter(|_| !self.on_dependency)
                 .map(|it| Truth::exactly(time(it), width_max + 2.0 * stall))
         };
         match metric {

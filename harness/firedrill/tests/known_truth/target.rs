@@ -24,7 +24,7 @@ use firedrill::{
     system::{System, SystemError, WorkloadContext},
     target::{Topology, TopologyNode},
     workload::{
-        Balancer, LoadSpec, ReadMode, Route, Workload,
+        Balancer, LoadSpec, NoopWorkload, ReadMode, Route, Workload,
         client::{AttemptResult, CallFailure, Consumer, MessageSink, OpClient, Put, RegisterRequest},
         items::{ItemConfig, ItemWorkload},
         payload,
@@ -351,20 +351,25 @@ register_system!(
         build: |spec, _, _| {
             let settings: Settings = spec.kind.settings().expect("the plan has them");
             let target = Arc::clone(&lock(&TARGETS)[&settings.target]);
-            let topology = target.topology();
-            Ok(Box::new(Scripted(target, topology)))
+            let has_replicas = target.script.on_dependency == (spec.name == "db");
+            let topology = if has_replicas {
+                target.topology()
+            } else {
+                Topology::default()
+            };
+            Ok(Box::new(Scripted(target, topology, spec.name.clone())))
         },
         describe: |_| String::new(),
         node_main: None,
     }
 );
 
-struct Scripted(Arc<Target>, Topology);
+struct Scripted(Arc<Target>, Topology, String);
 
 #[async_trait]
 impl System for Scripted {
     fn name(&self) -> &str {
-        "main"
+        &self.2
     }
 
     fn kind(&self) -> &'static str {
@@ -400,6 +405,9 @@ impl System for Scripted {
 
     fn workload(&self, loads: &[LoadSpec], context: WorkloadContext) -> Result<Box<dyn Workload>, SystemError> {
         self.0.clock.get_or_init(|| context.clock);
+        if loads.is_empty() {
+            return Ok(Box::new(NoopWorkload(context.clock)));
+        }
         Ok(Box::new(ItemWorkload::new(ItemConfig {
             system: self.name().to_owned(),
             number: context.number,
@@ -441,7 +449,7 @@ impl FaultKind for Misbehave {
 #[async_trait]
 impl Toggle for Misbehave {
     async fn set(&self, context: &FaultContext, active: bool) -> Result<String, BoxError> {
-        let Scripted(target, _) = context.system().downcast_ref().ok_or("not a scripted system")?;
+        let Scripted(target, ..) = context.system().downcast_ref().ok_or("not a scripted system")?;
         match active {
             true => target.inject(self.0),
             false => lock(&target.state).log.healed.push(target.now()),
@@ -450,7 +458,7 @@ impl Toggle for Misbehave {
     }
 
     async fn verify(&self, context: &FaultContext, _: bool) -> Result<String, BoxError> {
-        let Scripted(target, _) = context.system().downcast_ref().ok_or("not a scripted system")?;
+        let Scripted(target, ..) = context.system().downcast_ref().ok_or("not a scripted system")?;
         match lock(&target.state).log.injected.len() == self.0 + 1 {
             true => Ok("the target follows this fault".to_owned()),
             false => Err("the target follows another fault".into()),

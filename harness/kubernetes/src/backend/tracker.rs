@@ -305,6 +305,7 @@ async fn check_ready(node: &Node) -> Result<(), BoxError> {
         Ready::Tcp(address) => vec![address],
         // Output reaches the controller too late to date a start.
         Ready::Line(_) | Ready::Started => spec.listens,
+        Ready::Log(_) | Ready::Command(_) => return Err("pods need `ready` by `tcp`, `http` or `grpc`".into()),
     };
     for address in addresses {
         tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(SocketAddr::new(ip, address.port()))).await??;

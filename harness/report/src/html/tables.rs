@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     text::{
-        fault_names,
+        dependencies, fault_names,
         headline::{TABLE_METRICS, class_label, distinct_rows},
         nodes, pod_restarts,
     },
@@ -70,6 +70,7 @@ pub(super) fn sections(analysis: &RunAnalysis) -> Vec<Section> {
         ("Budgets", vec![budgets(analysis)]),
         ("Checks", checks(analysis)),
         ("Recovery", recovery_tables(analysis)),
+        ("Dependencies", vec![dependency_recoveries(analysis)]),
         ("Nodes", vec![nodes]),
         ("Pod restarts", vec![restarts(analysis)]),
         ("Faults", faults(history)),
@@ -81,6 +82,31 @@ pub(super) fn sections(analysis: &RunAnalysis) -> Vec<Section> {
         (!tables.is_empty()).then_some(Section { title, tables })
     };
     sections.into_iter().filter_map(section).collect()
+}
+
+fn dependency_recoveries(analysis: &RunAnalysis) -> Table {
+    let rows = analysis.dependencies.iter().map(|it| {
+        let [theirs, own, added] = dependencies::cells(it);
+        vec![
+            it.fault.clone(),
+            it.dependency.clone(),
+            theirs,
+            it.system.clone(),
+            own,
+            added,
+        ]
+    });
+    Table::new(
+        &[
+            "fault",
+            "dependency",
+            "#usable after",
+            "system",
+            "#recovered after",
+            "#added by the system",
+        ],
+        rows,
+    )
 }
 
 fn restarts(analysis: &RunAnalysis) -> Table {

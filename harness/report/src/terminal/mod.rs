@@ -17,7 +17,7 @@ use firedrill_core::{
 use self::sparkline::bar;
 use crate::text::{
     columns::aligned_rows,
-    errors,
+    dependencies, errors,
     headline::{self, TABLE_METRICS, answers, distinct_rows},
     nodes, pod_restarts,
 };
@@ -453,6 +453,14 @@ fn footer(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
         "  load: {} offered, {} ok, {} failed, {} unknown, {} shed; generator lag p99 {:.2} ms{busy}",
         load.offered, load.ok, load.failed, load.unknown, load.shed, load.lag_p99_ms
     )?;
+    for it in &analysis.dependencies {
+        let ([theirs, own, added], (fault, system, dependency)) =
+            (dependencies::cells(it), (&it.fault, &it.system, &it.dependency));
+        writeln!(
+            out,
+            "  recovery from {fault}: {dependency} {theirs}, {system} {own}; added by {system}: {added}"
+        )?;
+    }
     for restart in &analysis.pod_restarts {
         let parts = pod_restarts::PARTS.into_iter().zip(pod_restarts::cells(restart));
         let parts: Vec<String> = parts.map(|(part, time)| format!("{part} {time}")).collect();

@@ -18,6 +18,8 @@ impl ClientKind {
     pub const Tcp: Self = Self("tcp");
     /// HTTP requests.
     pub const Http: Self = Self("http");
+    /// WebSocket messages.
+    pub const WebSocket: Self = Self("websocket");
     /// The gRPC health service.
     pub const GrpcHealth: Self = Self("grpc_health");
     /// The etcd API, which also reports the leader.

@@ -17,6 +17,7 @@ mod tcp;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod websocket;
 
 use std::{
     net::SocketAddr,
@@ -44,7 +45,7 @@ pub struct ClientNode {
     pub address: SocketAddr,
     /// The address that its peers use to reach and identify it, if known.
     pub peer_address: Option<SocketAddr>,
-    /// Set if its client port uses TLS. Only the HTTP client supports that.
+    /// Set if its client port uses TLS. Only the HTTP and WebSocket clients support that.
     pub tls: Option<Tls>,
 }
 
@@ -103,6 +104,13 @@ const BUILT_IN: &[ClientInfo] = &[
         description: "sends an HTTP/1.1 request, optionally over TLS; the expected status, by default any 2xx, with the expected body is a success",
         stores_items: false,
         open: |nodes, options| Arc::new(http::Http::new(nodes, options)),
+        status_probe: None,
+    },
+    ClientInfo {
+        name: "websocket",
+        description: "sends a message on a WebSocket that stays open and waits for the reply; without `send`, performs a handshake",
+        stores_items: false,
+        open: |nodes, options| Arc::new(websocket::WebSocket::new(nodes, options)),
         status_probe: None,
     },
     ClientInfo {

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -14,11 +14,11 @@ use firedrill_backend as backend;
 use firedrill_backend::{Backend, BoxError, Image, LinkId, NodeSpec, Plane, ReadyCheck, disk::DiskSpec};
 use firedrill_core::{
     base::HumanDuration,
-    target::{NodeName, Topology, TopologyNode},
+    target::{NodeName, Topology, TopologyNode, qualified},
 };
 use firedrill_workload::{RequestSpec, Route};
 
-use super::placeholders::{ClusterValues, DISK, Placeholders, Scope};
+use super::placeholders::{ClusterValues, DISK, OtherSystem, Placeholders, Scope};
 use crate::{
     CommandSpec, DiskKind, Ready, SystemError,
     clients::{self, ClientInfo, ClientKind, ClientNode, Tls},
@@ -43,8 +43,12 @@ pub(super) struct Layout {
     pub(super) client_links: BTreeMap<NodeName, SocketAddr>,
     /// Empty for existing containers.
     pub(super) placeholders: BTreeMap<NodeName, Placeholders>,
+    /// The systems that start earlier on the same network.
+    systems: BTreeMap<String, OtherSystem>,
     /// Whether the backend runs nodes from their container images.
     images: bool,
+    /// A worker has a reserved port like any node, which its links lead to, but never listens on it.
+    is_worker: bool,
 }
 
 pub(super) struct NodeLayout {
@@ -75,8 +79,11 @@ impl Layout {
             own: self.placeholders.get(node).ok_or_else(unknown)?,
             nodes: &self.placeholders,
             cluster,
+            systems: Some(&self.systems),
         };
-        node_spec(spec, scope, (self.images, layout.client_listen))
+        let mut process = node_spec(spec, scope, (self.images, layout.client_listen))?;
+        process.listens.retain(|_| !self.is_worker);
+        Ok(process)
     }
 }
 
@@ -85,7 +92,7 @@ pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
     let invalid = |what: String| SystemError::Invalid(what).in_system(name);
     let variants = spec.variants(&[]);
     let is_started = |spec: &CommandSpec| !spec.command.is_empty() || spec.image.is_some();
-    if spec.nodes.is_empty() || variants.iter().any(|it| is_started(it) != spec.attach.is_empty()) {
+    if spec.nodes.is_empty() || variants.iter().any(|it| is_started(it) == spec.is_attached()) {
         return Err(invalid(
             "it needs a node, and either a command, an image or ports to attach to".to_owned(),
         ));
@@ -105,6 +112,8 @@ pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
         },
         index: 1,
         ip: dummy_address.ip(),
+        ipv6: Some(Ipv6Addr::LOCALHOST),
+        host: String::new(),
         dir: PathBuf::new(),
         listens: ports.clone(),
         addresses: ports,
@@ -112,7 +121,12 @@ pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
     let cluster = &ClusterValues::default();
     let names = spec.nodes.keys().chain([&cluster.leader]);
     let nodes = &names.map(|name| (name.clone(), own.clone())).collect();
-    let scope = Scope { own, nodes, cluster };
+    let scope = Scope {
+        own,
+        nodes,
+        cluster,
+        systems: None,
+    };
     tls(spec).map_err(|e| e.in_system(name))?;
     own.peer_entry(&spec.peers).map_err(|e| e.in_system(name))?;
     for spec in &variants {
@@ -125,7 +139,13 @@ pub(super) fn check(name: &str, spec: &CommandSpec) -> Result<(), SystemError> {
             scope.fill(text).map_err(|e| e.in_system(name))?;
         }
     }
-    ready(spec, own, dummy_address).map(drop).map_err(|e| e.in_system(name))
+    match spec.ready {
+        Some(Ready::Command(_)) => Ok(()),
+        None if spec.is_attached() && spec.attach.is_empty() => Ok(()),
+        _ => ready(spec, scope, (false, dummy_address))
+            .map(drop)
+            .map_err(|e| e.in_system(name)),
+    }
 }
 
 pub(super) async fn lay_out(
@@ -134,9 +154,10 @@ pub(super) async fn lay_out(
     topology: &Topology,
     backend: &dyn Backend,
     dir: &Path,
+    systems: BTreeMap<String, OtherSystem>,
 ) -> Result<Layout, SystemError> {
     let failed_to = |what: &str, e: BoxError| SystemError::failed(what, e).in_system(system);
-    if !spec.attach.is_empty() {
+    if spec.is_attached() {
         let attached = attach(spec, topology, backend, dir).await;
         return attached.map_err(|e| failed_to("attach to containers", e.into()));
     }
@@ -179,10 +200,17 @@ pub(super) async fn lay_out(
                 .await
                 .map_err(|e| failed_to("open a link", e.into()))?;
         }
+        let linked = link_to_systems(backend, &node.name, &systems).await;
+        linked.map_err(|e| failed_to("open a link", e.into()))?;
         all.push(Placeholders {
             node: node.clone(),
             index: position + 1,
             ip,
+            ipv6: backend.network()?.node_ipv6(&node.name),
+            host: backend
+                .network()?
+                .host_name(&node.name)
+                .unwrap_or_else(|| ip.to_string()),
             dir: dir.join(&node.name),
             listens,
             addresses,
@@ -191,6 +219,8 @@ pub(super) async fn lay_out(
 
     let mut layout = Layout {
         images: backend::find(backend.name()).is_some_and(backend::BackendInfo::runs_images),
+        systems,
+        is_worker: spec.is_worker(),
         ..Layout::default()
     };
     for placeholders in all {
@@ -210,11 +240,27 @@ pub(super) async fn lay_out(
         layout.placeholders.insert(name.clone(), placeholders);
         let link = LinkId::clients(ALL_CLIENTS, name);
         let dial = backend.network()?.open_link(link, client_listen).await;
-        layout
-            .client_links
-            .insert(name.clone(), dial.map_err(|e| failed_to("open a link", e.into()))?);
+        let dial = dial.map_err(|e| failed_to("open a link", e.into()))?;
+        if spec.is_entry(name) && !layout.is_worker {
+            layout.client_links.insert(name.clone(), dial);
+        }
     }
     Ok(layout)
+}
+
+/// Opens a link from `node` to each node of `systems`. A link carries the traffic to all ports of its node.
+async fn link_to_systems(
+    backend: &dyn Backend,
+    node: &str,
+    systems: &BTreeMap<String, OtherSystem>,
+) -> Result<(), backend::BackendError> {
+    for (system, other) in systems {
+        for (name, placeholders) in &other.nodes {
+            let link = LinkId::between(node, &qualified(name, system));
+            backend.network()?.open_link(link, placeholders.listens[CLIENT]).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Lays out existing containers. No templates are expanded, and only nodes that receive load get links.
@@ -234,6 +280,9 @@ async fn attach(
         let local = local?.first().copied().unwrap_or(dummy_address);
         // Readiness checks go through the link, which follows the node if its address changes on restart.
         let (mut address, mut dial, mut readiness) = (dummy_address, dummy_address, backend::Ready::Started);
+        if let Some(Ready::Log(text)) = &spec.ready {
+            readiness = backend::Ready::Log(text.clone());
+        }
         if let Some(port) = spec.attach.get(&node.name) {
             address = SocketAddr::new(local.ip(), *port);
             let link = LinkId::clients(ALL_CLIENTS, &node.name);
@@ -308,7 +357,7 @@ fn node_spec(
             writeback: spec.writeback.map_or(WRITEBACK, HumanDuration::get),
         }),
         listens: placeholders.listens.values().copied().collect(),
-        ready: ready(spec, placeholders, direct)?,
+        ready: ready(spec, scope, (images, direct))?,
         ..NodeSpec::new(&placeholders.node.name, found, &placeholders.dir)
     })
 }
@@ -341,11 +390,25 @@ fn image(name: &str, spec: &CommandSpec, scope: Scope<'_>) -> Result<Image, Syst
 /// Returns a node's readiness check. An HTTP or gRPC check queries the client port directly, at `client_listen`.
 fn ready(
     spec: &CommandSpec,
-    placeholders: &Placeholders,
-    client_listen: SocketAddr,
+    scope: Scope<'_>,
+    (images, client_listen): (bool, SocketAddr),
 ) -> Result<backend::Ready, SystemError> {
-    let Some(Ready::Tcp(port)) = &spec.ready else {
-        return request_check(spec, &placeholders.node.name, client_listen);
+    let placeholders = scope.own;
+    let port = match &spec.ready {
+        Some(Ready::Tcp(port)) => port,
+        Some(Ready::Command(command)) => {
+            let check = CommandSpec {
+                command: command.clone(),
+                ready: Some(Ready::Log(String::new())),
+                ..spec.clone()
+            };
+            return Ok(backend::Ready::Command(Box::new(node_spec(
+                &check,
+                scope,
+                (images, client_listen),
+            )?)));
+        }
+        _ => return request_check(spec, &placeholders.node.name, client_listen),
     };
     let unknown = || {
         SystemError::Invalid(format!(
@@ -364,6 +427,12 @@ fn request_check(spec: &CommandSpec, node: &str, client_listen: SocketAddr) -> R
         Ready::Tcp(_) => (ClientKind::Tcp, ""),
         Ready::Http(path) => (ClientKind::Http, path.as_str()),
         Ready::Grpc(service) => (ClientKind::GrpcHealth, service.as_str()),
+        Ready::Log(text) => return Ok(backend::Ready::Log(text.clone())),
+        Ready::Command(_) => {
+            return Err(SystemError::Invalid(
+                "`ready.command` needs nodes that the run starts".to_owned(),
+            ));
+        }
     };
     let node = ClientNode {
         name: node.to_owned(),

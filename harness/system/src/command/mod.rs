@@ -29,7 +29,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use firedrill_backend::{Backend, Capability, NodeKind, NodeSpec, START_TIMEOUT, node_kind};
+use firedrill_backend::{Backend, Capability, NodeSpec, START_TIMEOUT};
 use firedrill_core::{
     base::{RunClock, lock},
     history::{Class, Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
@@ -42,7 +42,7 @@ use firedrill_workload::{
     messaging::{Broker, MessagingWorkload},
 };
 
-use self::{layout::Layout, members::Members, terms::InferredTerms};
+use self::{layout::Layout, members::Members, placeholders::OtherSystem, terms::InferredTerms};
 use crate::capability;
 use crate::{
     ClientLinks, CommandSpec, Endpoints, Lifecycle, Operator, Releases, Sampler, Scaling, System, SystemError,
@@ -52,7 +52,7 @@ use crate::{
 };
 
 pub use driver::start_driver_alone;
-pub use network::{ambiguous_port, loopback_isolation, needs_namespaces, why_not_isolated};
+pub use network::{ambiguous_port, loopback_isolation, needs_namespaces, prepare_network, why_not_isolated};
 pub use program::{missing, missing_driver, missing_for_clock_faults};
 
 /// Timeout for a node status query.
@@ -66,6 +66,8 @@ pub struct Command {
     client: Option<&'static ClientInfo>,
     topology: Topology,
     lifecycle: Lifecycle,
+    /// The systems that start before it, until it is laid out.
+    earlier: BTreeMap<String, OtherSystem>,
     layout_state: Option<Layout>,
     members: Mutex<Members>,
     /// Queries node status directly, bypassing the links.
@@ -91,6 +93,7 @@ impl Command {
             spec: spec.clone(),
             client,
             lifecycle: Lifecycle::default(),
+            earlier: BTreeMap::new(),
             layout_state: None,
             members: Mutex::new(Members::new(spec)),
             status_probe: client.and_then(|client| client.status_probe).map(|create| create()),
@@ -191,32 +194,37 @@ impl System for Command {
         &self.topology
     }
 
+    fn link_to(&mut self, other: &dyn System) {
+        let Some(other) = other.downcast_ref::<Self>() else {
+            return;
+        };
+        let names = other.current_topology().nodes.into_iter().map(|node| node.name);
+        let system = OtherSystem {
+            nodes: other
+                .layout_state()
+                .map(|it| it.placeholders.clone())
+                .unwrap_or_default(),
+            entries: names.filter(|name| other.spec.is_entry(name)).collect(),
+        };
+        self.earlier.insert(other.name.clone(), system);
+    }
+
     async fn layout(&mut self, backend: &dyn Backend, dir: &Path) -> Result<(), SystemError> {
-        if let Some(file) = &self.spec.compose {
+        if let Some(pods) = &self.spec.pods {
+            backend.orchestrator()?.attach(pods).await?;
+        }
+        // The owner of a shared network prepares it for all systems at once.
+        if !backend.network()?.is_shared() {
+            self.earlier.clear();
             let timeout = self
                 .lifecycle
                 .start_timeout_ms
                 .map_or(START_TIMEOUT, Duration::from_millis);
-            let nodes = Vec::from_iter(self.spec.nodes.keys().map(String::as_str));
-            let started = backend
-                .existing_containers()?
-                .compose(Path::new(file), &nodes, &self.spec.use_existing, timeout)
-                .await;
-            started.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
+            let prepared = prepare_network(backend, &[(&self.name, &self.spec)], timeout).await;
+            prepared.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }
-        if let Some(pods) = &self.spec.pods {
-            backend.orchestrator()?.attach(pods).await?;
-        }
-        let nodes = self.topology.nodes.iter().map(|node| node.name.clone()).collect();
-        let isolation = match node_kind(backend.name()) {
-            Some(NodeKind::Processes) => {
-                network::isolation(&self.spec, nodes, vec![layout::ALL_CLIENTS.to_owned()]).await?
-            }
-            _ => None,
-        };
-        let prepared = backend.network()?.prepare_network(isolation.as_ref()).await;
-        prepared.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
-        let layout_state = layout::lay_out(&self.name, &self.spec, &self.topology, backend, dir).await?;
+        let earlier = std::mem::take(&mut self.earlier);
+        let layout_state = layout::lay_out(&self.name, &self.spec, &self.topology, backend, dir, earlier).await?;
         self.layout_state = Some(layout_state);
         self.start_driver(backend, dir).await
     }
@@ -236,7 +244,7 @@ impl System for Command {
     }
 
     fn operator(&self) -> Result<&dyn Operator, Unsupported> {
-        match self.spec.attach.is_empty() {
+        match !self.spec.is_attached() {
             true => Ok(self),
             false => Err(Unsupported::new(&self.name, "commands in existing containers")),
         }

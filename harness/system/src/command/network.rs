@@ -3,11 +3,17 @@
 use std::{
     collections::BTreeSet,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _},
+    path::Path,
     time::Duration,
 };
 
-use firedrill_backend::{Egress, IsolationSpec, process::namespaces_unavailable, procfs::listening_ports};
+use firedrill_backend::{
+    Backend, Egress, IsolationSpec, NodeKind, client_group, node_kind, process::namespaces_unavailable,
+    procfs::listening_ports,
+};
+use firedrill_core::target::{TopologyNode, qualified};
 
+use super::layout::ALL_CLIENTS;
 use crate::{CommandSpec, DriverNetwork, Isolation, SystemError};
 
 /// The default ports of OTLP over gRPC and HTTP.
@@ -48,24 +54,85 @@ pub fn needs_namespaces(spec: &CommandSpec) -> Option<&'static str> {
     if spec.driver_network == Some(DriverNetwork::Nodes) {
         return Some("`driver_network: nodes`");
     }
+    if spec
+        .placeholders()
+        .iter()
+        .any(|name| name.rsplit('.').next() == Some("ipv6"))
+    {
+        return Some("`{ipv6}`");
+    }
     (!spec.listens.is_empty()).then_some("`listens`")
 }
 
+/// Prepares `backend` for `systems`: starts their Compose project, or creates the namespaces of their nodes. Each comes with its
+/// name, and several share the network.
+///
+/// # Errors
+/// Fails if the project does not start, or the network cannot be created.
+pub async fn prepare_network(
+    backend: &dyn Backend,
+    systems: &[(&str, &CommandSpec)],
+    start_timeout: Duration,
+) -> Result<(), SystemError> {
+    let (mut nodes, mut clients, mut all) = (Vec::new(), Vec::new(), CommandSpec::default());
+    for &(system, spec) in systems {
+        let shared = (systems.len() > 1).then_some(system);
+        let name = |node: TopologyNode| shared.map(|it| qualified(&node.name, it)).unwrap_or(node.name);
+        nodes.extend(super::topology(spec, None).nodes.into_iter().map(name));
+        clients.push(shared.map_or_else(|| ALL_CLIENTS.to_owned(), |it| client_group(ALL_CLIENTS, it)));
+        all.compose = all.compose.or_else(|| spec.compose.clone());
+        all.use_existing.extend(spec.use_existing.clone());
+    }
+    if let Some(file) = &all.compose {
+        let (containers, nodes) = (
+            backend.existing_containers()?,
+            Vec::from_iter(nodes.iter().map(String::as_str)),
+        );
+        containers
+            .compose(Path::new(file), &nodes, &all.use_existing, start_timeout)
+            .await?;
+    }
+    let specs = Vec::from_iter(systems.iter().map(|it| it.1));
+    let isolation = match node_kind(backend.name()) {
+        Some(NodeKind::Processes) => isolation(&specs, nodes, clients).await?,
+        _ => None,
+    };
+    Ok(backend.network()?.prepare_network(isolation.as_ref()).await?)
+}
+
 /// Returns the namespaces to create for `nodes` and the groups of `clients`, or `None` if they use proxies.
-pub(super) async fn isolation(
-    spec: &CommandSpec,
+async fn isolation(
+    specs: &[&CommandSpec],
     nodes: Vec<String>,
     clients: Vec<String>,
 ) -> Result<Option<IsolationSpec>, SystemError> {
-    if why_not_isolated(spec).is_some() {
+    if specs.iter().any(|spec| why_not_isolated(spec).is_some()) {
         return Ok(None);
     }
     let mut egress: Vec<Egress> = Vec::new();
-    let listed = spec.egress.iter().map(|target| (target.clone(), true));
+    let listed = specs
+        .iter()
+        .flat_map(|spec| &spec.egress)
+        .map(|target| (target.clone(), true));
+    let listed = Vec::from_iter(listed);
+    // A node of any of the systems can be the collector.
+    let all = CommandSpec {
+        nodes: specs.iter().flat_map(|it| it.nodes.clone()).collect(),
+        env: specs.iter().flat_map(|it| it.env.clone()).collect(),
+        listens: specs
+            .iter()
+            .flat_map(|it| it.listens.values())
+            .map(|port| (port.to_string(), *port))
+            .collect(),
+        ..CommandSpec::default()
+    };
     let environment =
         std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
-    let implied = collectors(spec, environment, &listening_ports());
-    for (target, required) in listed.chain(implied.into_iter().map(|target| (target, false))) {
+    let implied = collectors(&all, environment, &listening_ports());
+    for (target, required) in listed
+        .into_iter()
+        .chain(implied.into_iter().map(|target| (target, false)))
+    {
         let timeout = if required {
             RESOLVE_TIMEOUT
         } else {
@@ -80,10 +147,13 @@ pub(super) async fn isolation(
         services.retain(|service| egress.iter().all(|known| known.address != service.address));
         egress.append(&mut services);
     }
+    let reserves_ports = |spec: &&CommandSpec| {
+        !spec.is_worker() && spec.port_names().iter().any(|port| !spec.listens.contains_key(port))
+    };
     Ok(Some(IsolationSpec {
         nodes,
         clients,
-        shared_loopback: spec.port_names().iter().any(|port| !spec.listens.contains_key(port)),
+        shared_loopback: specs.iter().any(reserves_ports),
         egress,
     }))
 }
@@ -97,7 +167,7 @@ pub async fn loopback_isolation(
     nodes: Vec<String>,
     clients: Vec<String>,
 ) -> Result<Option<IsolationSpec>, SystemError> {
-    isolation(&CommandSpec::default(), nodes, clients).await
+    isolation(&[&CommandSpec::default()], nodes, clients).await
 }
 
 /// Returns the addresses of `target` that nodes can use: the first IPv4 address, and `::1`.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     path::PathBuf,
 };
 
@@ -23,6 +23,9 @@ pub(super) struct Placeholders {
     /// Starts at 1.
     pub(super) index: usize,
     pub(super) ip: IpAddr,
+    pub(super) ipv6: Option<Ipv6Addr>,
+    /// Its host name, or its IP address where names do not resolve.
+    pub(super) host: String,
     pub(super) dir: PathBuf,
     /// Its listen addresses, by port name.
     pub(super) listens: BTreeMap<String, SocketAddr>,
@@ -37,6 +40,8 @@ impl Placeholders {
             ("index", "") => Some(self.index.to_string()),
             ("zone", "") => Some(self.node.zone.clone()),
             ("ip", "") => Some(self.ip.to_string()),
+            ("ipv6", "") => self.ipv6.map(|it| it.to_string()),
+            ("host", "") => Some(self.host.clone()),
             ("dir", "") => Some(self.dir.display().to_string()),
             ("disk", "") => Some(self.dir.join(DISK).display().to_string()),
             ("address", port) => self.addresses.get(port).map(ToString::to_string),
@@ -68,18 +73,50 @@ pub(super) struct ClusterValues {
     pub(super) printed: Option<String>,
 }
 
+/// The placeholders of a system that starts earlier.
+#[derive(Clone, Debug)]
+pub(super) struct OtherSystem {
+    pub(super) nodes: BTreeMap<NodeName, Placeholders>,
+    /// The nodes at which other systems enter, in order.
+    pub(super) entries: Vec<NodeName>,
+}
+
+impl OtherSystem {
+    fn value(&self, name: &str, argument: &str) -> Option<String> {
+        let of_entries = |name| {
+            let values = self
+                .entries
+                .iter()
+                .map(|node| self.nodes.get(node)?.value(name, argument));
+            values.collect::<Option<Vec<_>>>().map(|all| all.join(","))
+        };
+        match (name.split_once('.'), name) {
+            (Some((node, name)), _) => self.nodes.get(node)?.value(name, argument),
+            (None, "addresses") => of_entries("address"),
+            (None, "hosts") => of_entries("host"),
+            (None, name) => of_entries(name).filter(|_| self.entries.len() == 1),
+        }
+    }
+}
+
 /// All placeholders of one command.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     pub(super) own: &'a Placeholders,
     pub(super) nodes: &'a BTreeMap<NodeName, Placeholders>,
     pub(super) cluster: &'a ClusterValues,
+    /// By name. `None` before they are laid out, when any of their placeholders is accepted.
+    pub(super) systems: Option<&'a BTreeMap<String, OtherSystem>>,
 }
 
 impl Scope<'_> {
     pub(super) fn fill(&self, text: &str) -> Result<String, SystemError> {
         fill(text, |field| match (field.name.split_once('.'), field.name.as_str()) {
-            (Some((node, name)), _) => self.node(node)?.value(name, &field.argument),
+            (Some((prefix, name)), _) => match (self.node(prefix), self.systems) {
+                (Some(node), _) => node.value(name, &field.argument),
+                (None, Some(systems)) => systems.get(prefix)?.value(name, &field.argument),
+                (None, None) => Some(String::new()),
+            },
             (None, "peers") if field.argument.is_empty() => Some(self.cluster.peers.clone()),
             (None, "printed") => {
                 let mut lines = self.cluster.printed.as_ref()?.lines().rev();

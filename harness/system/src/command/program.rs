@@ -77,6 +77,10 @@ pub fn missing_driver(spec: &SystemSpec) -> Option<String> {
             "it comes with firedrill's packages; in its repository, run `cargo install --locked --profile dist --path drivers`"
         }
         "firedrill-driver-mongodb" => "run `firedrill-install ~/servers mongodb`, and add ~/servers/bin to PATH",
+        "firedrill-driver-matrix" => "run `firedrill-install ~/servers synapse`, and add ~/servers/bin to PATH",
+        "firedrill-driver-valkey-cluster" => {
+            "run `firedrill-install ~/servers valkey-cluster`, and add ~/servers/bin to PATH"
+        }
         _ => "install it, or give its path",
     };
     let is_missing = find_program(program).is_none();
@@ -215,6 +219,7 @@ mod tests {
     fn missing_program_is_reported_with_remedy() {
         let message = |command: CommandSpec| {
             missing(&SystemSpec {
+                depends_on: Vec::new(),
                 name: "main".to_owned(),
                 kind: SystemKind::Command(command),
                 lifecycle: Default::default(),

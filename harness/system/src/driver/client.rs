@@ -65,6 +65,14 @@ impl Driver {
         count.parse().unwrap_or(0_u32).checked_rem(self.shards?)
     }
 
+    /// Sets up a system that gets no load yet, so that its groups exist and report a leader.
+    ///
+    /// # Errors
+    /// Fails if the driver does not succeed within `timeout`.
+    pub async fn set_up_without_load(&self, timeout: Duration) -> Result<(), String> {
+        self.set_up(SetUpRequest::default(), timeout).await
+    }
+
     /// Repeats `SetUp` until it succeeds, for up to `timeout`.
     pub(super) async fn set_up(&self, mut request: SetUpRequest, timeout: Duration) -> Result<(), String> {
         let names = request.logs.iter().chain(request.sessions.iter().map(|it| &it.inbox));

@@ -43,10 +43,12 @@ impl DriverProcess {
         namespace: Option<&ClientNamespace>,
     ) -> std::io::Result<(Self, oneshot::Receiver<SocketAddr>)> {
         let program = command.first().and_then(|program| find_program(program));
+        let dir = log.parent().and_then(|dir| std::path::absolute(dir).ok());
         let log = File::options().create(true).append(true).open(log)?;
         let mut prepared = Command::new(program.ok_or(std::io::ErrorKind::NotFound)?);
         prepared
             .args(&command[1..])
+            .envs(dir.map(|dir| ("FIREDRILL_SYSTEM_DIR", dir)))
             // The pipe ends when this process does, however it ends.
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

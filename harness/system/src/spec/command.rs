@@ -3,10 +3,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    time::Duration,
 };
 
 use firedrill_backend::{ContainerTemplate, PodSelector};
-use firedrill_core::base::{HumanDuration, Name, StopSignal};
+use firedrill_core::base::{HumanDuration, Name, StopSignal, Template};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,8 @@ use crate::{
     clients::{ClientKind, TlsSpec},
     driver::Credentials,
 };
+
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// An external system: any command, started once per node.
 ///
@@ -46,7 +49,8 @@ pub struct CommandSpec {
     /// command: the program and its arguments. Placeholders: `{name}`, `{index}` (starting at 1), `{zone}`, `{ip}`,
     /// `{dir}` (the node's directory), `{disk}` (its disk), `{listen:client}` (the address to listen on), `{port:client}`
     /// (that address's port), `{address:client}` (the address that others connect to) and `{peers}`. A prefix selects
-    /// another node, as in `{n1.address:client}` or `{leader.ip}`.
+    /// another node, as in `{n1.address:client}` or `{leader.ip}`, or a system in `depends_on`, as in `{db.n1.host}` or
+    /// `{db.addresses:client}`. docs/applications.md lists those, with `{host}` and `{ipv6}`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Option<Vec<String>>")]
     pub command: Vec<String>,
@@ -125,10 +129,21 @@ pub struct CommandSpec {
     #[serde(skip_serializing_if = "Operations::is_empty")]
     #[schemars(with = "Option<Operations>")]
     pub operations: Operations,
-    /// command: names of the ports that each node listens on. `client` receives the load. Defaults to `[client]`.
+    /// command: names of the ports that each node listens on. `client` receives the load. Defaults to `[client]`. A worker
+    /// has none: it is ready by `log` or `command`, and has neither `client` nor `driver`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Option<Vec<Name>>")]
     pub ports: Vec<Name>,
+    /// command: the nodes at which the load and other systems enter, such as a proxy in front of the others. Defaults to all.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Option<Vec<String>>")]
+    pub entry_nodes: Vec<String>,
+    /// command: what happens when a node exits by itself. Defaults to `never`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart: Option<Restart>,
+    /// command: with `restart: on_exit`, the time from an exit to the next start. Defaults to 1s.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restart_delay: Option<HumanDuration>,
     /// command: the template for each node's entry in `{peers}`. Entries are joined with commas. Placeholders:
     /// `{name}`, `{index}`, `{zone}`, `{ip}` and `{address:peer}`.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -156,10 +171,10 @@ pub struct CommandSpec {
     /// command: the signal for graceful shutdown. Defaults to the container's own stop signal, or SIGTERM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<StopSignal>,
-    /// command: the client port uses TLS, for the load and for `ready.http`. Needs `client: http` or a `driver`.
+    /// command: the client port uses TLS, for the load and for `ready.http`. Needs the client `http` or `websocket`, or a `driver`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
-    /// command: the built-in client that sends the load. Required unless `driver` is set.
+    /// command: the built-in client that sends the load. A system with a load needs this or `driver`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client: Option<ClientKind>,
     /// command: instead of `client`, the program and arguments of a driver, such as `[firedrill-driver, nats]`. It runs
@@ -193,6 +208,58 @@ impl CommandSpec {
         } else {
             vec!["client".to_owned()]
         }
+    }
+
+    /// Returns whether the nodes listen on no port.
+    #[must_use]
+    pub fn is_worker(&self) -> bool {
+        let has_port =
+            !self.ports.is_empty() || !self.listens.is_empty() || self.client.is_some() || self.driver.is_some();
+        let names_port = |name: &String| ["port", "listen", "address"].contains(&name.as_str());
+        !has_port
+            && matches!(self.ready, Some(Ready::Log(_) | Ready::Command(_)))
+            && !self.placeholders().iter().any(names_port)
+    }
+
+    /// Returns whether the nodes are containers or pods that are configured outside the scenario.
+    #[must_use]
+    pub fn is_attached(&self) -> bool {
+        !self.attach.is_empty() || self.compose.is_some()
+    }
+
+    /// Returns whether the load and other systems may use `node`.
+    #[must_use]
+    pub fn is_entry(&self, node: &str) -> bool {
+        self.entry_nodes.is_empty() || self.entry_nodes.iter().any(|it| it == node)
+    }
+
+    /// Returns the time from a node's own exit to its next start, or `None` if it stays down.
+    #[must_use]
+    pub fn restarts_after(&self) -> Option<Duration> {
+        let delay = self.restart_delay.map_or(RESTART_DELAY, HumanDuration::get);
+        (self.restart == Some(Restart::OnExit)).then_some(delay)
+    }
+
+    /// Returns the command that tells whether a node is ready, which is empty if there is none.
+    #[must_use]
+    pub fn ready_command(&self) -> &[String] {
+        match &self.ready {
+            Some(Ready::Command(command)) => command,
+            _ => &[],
+        }
+    }
+
+    /// Returns the name of each placeholder in its commands and variables.
+    #[must_use]
+    pub fn placeholders(&self) -> BTreeSet<String> {
+        let variants = self.variants(&Vec::from_iter(self.operations.commands().map(|it| it.1)));
+        let texts = variants.iter().flat_map(|it| it.command.iter().chain(it.env.values()));
+        let templates = Vec::from_iter(texts.chain([&self.peers]).filter_map(|it| Template::parse(it).ok()));
+        templates
+            .iter()
+            .flat_map(Template::fields)
+            .map(|it| it.name.clone())
+            .collect()
     }
 
     /// Returns the release on which the nodes first start.
@@ -257,7 +324,7 @@ impl CommandSpec {
         for release in self.release_names() {
             for node in self.nodes.keys() {
                 let spec = self.of_node(node, &release);
-                let hooks = [self.init_of(node), &self.setup];
+                let hooks = [self.init_of(node), &self.setup, self.ready_command()];
                 let hooks = hooks.iter().chain(commands).filter(|command| !command.is_empty());
                 let hooks = hooks.map(|command| Self {
                     command: command.to_vec(),
@@ -284,6 +351,20 @@ pub enum Ready {
     Http(String),
     /// The gRPC health service on the client port reports this service as serving.
     Grpc(String),
+    /// The node prints this text after its start.
+    Log(String),
+    /// This command succeeds on the node. It has the node's placeholders, environment and network.
+    Command(Vec<String>),
+}
+
+/// What happens when a node exits by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Restart {
+    /// It stays down, and the check `node-exit` is violated.
+    Never,
+    /// It is started again, whatever its exit status, as by a supervisor. The report lists each exit.
+    OnExit,
 }
 
 impl fmt::Display for Ready {
@@ -292,6 +373,8 @@ impl fmt::Display for Ready {
             Self::Tcp(port) => write!(f, "tcp:{port}"),
             Self::Http(path) => write!(f, "http:{path}"),
             Self::Grpc(service) => write!(f, "grpc:{service}"),
+            Self::Log(text) => write!(f, "log:{text}"),
+            Self::Command(command) => write!(f, "command:{}", command.join(" ")),
         }
     }
 }

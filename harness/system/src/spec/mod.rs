@@ -13,7 +13,7 @@ use serde_json::Value;
 
 pub use self::{
     admin::{INITIAL_RELEASE, Operations, Release, Role},
-    command::{CommandSpec, DiskKind, DriverNetwork, Isolation, Ready},
+    command::{CommandSpec, DiskKind, DriverNetwork, Isolation, Ready, Restart},
     guarantee::GuaranteeEntry,
 };
 
@@ -31,6 +31,20 @@ pub struct SystemSpec {
     /// The running Compose project whose services are its nodes. The harness starts no nodes in this case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
+    /// The systems that it depends on, directly or through others. They start before it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub depends_on: Vec<String>,
+}
+
+impl SystemSpec {
+    /// Returns its settings, if it is of kind command.
+    #[must_use]
+    pub const fn command(&self) -> Option<&CommandSpec> {
+        match &self.kind {
+            SystemKind::Command(command) => Some(command),
+            SystemKind::Registered(_) => None,
+        }
+    }
 }
 
 /// Start and stop settings for all nodes of a system. `None` keeps the default.

@@ -109,6 +109,7 @@ mod tests {
                 statuses: &Default::default(),
                 running: &Default::default(),
                 links: &[],
+                others: None,
                 rng: &mut RngStreams::new(1).stream("test"),
             });
             assert_eq!(resolved.expect("resolved").footprint.targets[0], "directory", "{yaml}");

@@ -1,5 +1,8 @@
 //! Checks that no process of the system exited unless the run stopped it, removed it or applied a fault that allows it.
 //! An exit before the steady state is a failed start, which makes the run inconclusive.
+//!
+//! A system that restarts its nodes may lose one during a fault or after it, if the node has stayed up before the load ends. The run
+//! then has a warning.
 
 use firedrill_core::history::{FaultWindow, Phase, ProcessChange, ProcessEvent};
 
@@ -28,15 +31,18 @@ impl Checker for NodeExit {
 
     fn monitor(&self) -> Option<Monitor> {
         let mut undecided = Vec::new();
-        Some(Monitor::new(move |input, history, _, tally| match input {
+        Some(Monitor::new(move |input, history, system, tally| match input {
             Input::Process(process) => match process.change {
                 ProcessChange::Started => tally.add_assertions(1),
-                ProcessChange::Ended { asked_for: false, .. } if may_be_excused_later(history, process) => {
+                ProcessChange::Ended { asked_for: false, .. }
+                    if system.restarts || may_be_excused_later(history, process) =>
+                {
                     undecided.push((*process).clone())
                 }
                 ProcessChange::Ended { asked_for: false, .. } => check_exit(history, process, tally),
                 _ => {}
             },
+            Input::End if system.restarts => check_restarts(history, system, &undecided, tally),
             Input::End => undecided.iter().for_each(|exit| check_exit(history, exit, tally)),
             _ => {}
         }))
@@ -58,14 +64,62 @@ fn check_exit(history: &History, exit: &ProcessEvent, tally: &mut CheckAccumulat
     let ProcessChange::Ended { how, .. } = &exit.change else {
         return;
     };
-    if exit.at >= history.tear_down() || fault_allows_exit(history, exit) || was_removed(history, exit) {
+    if is_expected(history, exit) {
         return;
     }
     let (node, pid, at) = (&exit.node, exit.pid, describe::timestamp(exit.at));
-    let message = format!("{node} (pid {pid}) exited unexpectedly at {at}: {how}");
+    let message = format!(
+        "{node}{} (pid {pid}) exited unexpectedly at {at}: {how}",
+        of_system(history, exit)
+    );
     match history.phases.start(Phase::Steady) {
         Some(steady) if steady <= exit.at => tally.violated(exit.at, || message),
         _ => tally.inconclusive(|| format!("{message}; the system was still starting, so see the node's log")),
+    }
+}
+
+fn of_system(history: &History, exit: &ProcessEvent) -> String {
+    match history.plan().systems.len() {
+        0 | 1 => String::new(),
+        _ => format!(" of {}", exit.system),
+    }
+}
+
+fn is_expected(history: &History, exit: &ProcessEvent) -> bool {
+    exit.at >= history.tear_down() || fault_allows_exit(history, exit) || was_removed(history, exit)
+}
+
+/// Judges the exits of a system that restarts its nodes.
+fn check_restarts(history: &History, system: &SystemView, exits: &[ProcessEvent], tally: &mut CheckAccumulator) {
+    let first_fault = history.faults_affecting(system).filter_map(|it| it.effective).min();
+    let steady = history.phases.start(Phase::Steady);
+    let mut restarted = Vec::new();
+    for exit in exits.iter().filter(|it| !is_expected(history, it)) {
+        let ProcessChange::Ended { how, .. } = &exit.change else {
+            continue;
+        };
+        let has_cause = first_fault.is_some_and(|at| at <= exit.at) || steady.is_some_and(|at| exit.at < at);
+        let mut later = system
+            .processes
+            .iter()
+            .filter(|it| it.node == exit.node && it.at > exit.at);
+        let is_back = later
+            .any(|it| it.change == ProcessChange::Started && it.at.plus(history.stable_for()) <= history.load_end());
+        match has_cause && is_back {
+            true => restarted.push(format!(
+                "{}{} at {} ({how})",
+                exit.node,
+                of_system(history, exit),
+                describe::timestamp(exit.at)
+            )),
+            false => check_exit(history, exit, tally),
+        }
+    }
+    if !restarted.is_empty() {
+        let (count, first) = (restarted.len(), restarted[..restarted.len().min(3)].join(", "));
+        tally.warn(|| {
+            format!("restarts after a node's own exit: {count}, first {first}; `exits` in run.json lists all")
+        });
     }
 }
 
@@ -99,6 +153,11 @@ mod tests {
 
     /// Returns the verdict if `node` exits at `ms`, with a fault on n1 from 6 s to 8 s.
     fn verdict(may_exit: bool, node: &str, ms: u64) -> Verdict {
+        verdict_with_restart(may_exit, node, ms, None)
+    }
+
+    /// With `restart_ms`, the system restarts its nodes, and does so for this one after that time.
+    fn verdict_with_restart(may_exit: bool, node: &str, ms: u64, restart_ms: Option<u64>) -> Verdict {
         let script = Script {
             outages: vec![OutageSpec::ms(6000, 8000, Effect::Slow(1.0))],
             ..script()
@@ -119,7 +178,34 @@ mod tests {
                 asked_for: false,
             },
         }));
-        crate::checks::evaluate(script.header(), events, &[&NodeExit])[0].verdict
+        let mut header = script.header();
+        header.plan.systems[0].restarts = restart_ms.is_some();
+        events.extend(restart_ms.map(|delay| {
+            Event::Process(ProcessEvent {
+                at: Nanos::from_millis(ms + delay),
+                system: "main".to_owned(),
+                node: node.to_owned(),
+                pid: 2,
+                change: ProcessChange::Started,
+            })
+        }));
+        crate::checks::evaluate(header, events, &[&NodeExit])[0].verdict
+    }
+
+    #[test]
+    fn restart_excuses_only_an_exit_after_a_fault_from_which_the_node_comes_back() {
+        for (ms, restart_ms, expected) in [
+            (7000, 1000, Verdict::Pass),
+            (500, 100, Verdict::Pass),
+            (5000, 100, Verdict::Fail),
+            (7000, 100_000, Verdict::Fail),
+        ] {
+            assert_eq!(
+                verdict_with_restart(false, "n2", ms, Some(restart_ms)),
+                expected,
+                "{ms} {restart_ms}"
+            );
+        }
     }
 
     #[test]

@@ -6,7 +6,9 @@ use firedrill_core::{base::Exit, history::HarnessKind};
 
 use super::{
     data_loss::checked_data_loss,
-    errors, extension,
+    dependencies, errors,
+    exits::own_exits,
+    extension,
     faults::{FaultSummary, ms},
     model::{RunResult, SCHEMA},
     pod_restarts,
@@ -52,6 +54,8 @@ pub(in crate::verdict) fn assemble(history: &History, judged: RunResult) -> RunR
         faults: history.faults.iter().map(FaultSummary::of).collect(),
         repeated: repeated(history, judged.rows.iter()),
         pod_restarts: pod_restarts::breakdowns(history, &judged.rows),
+        dependencies: dependencies::recoveries(history, &judged.rows),
+        exits: own_exits(history),
         section_lines: sections.iter().flat_map(|it| it.lines.clone()).collect(),
         sections: sections.into_iter().map(|it| (it.key.to_owned(), it.json)).collect(),
         // If a driver failed, the errors may be the driver's own.

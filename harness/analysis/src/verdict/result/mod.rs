@@ -7,7 +7,9 @@
 
 mod assemble;
 mod data_loss;
+mod dependencies;
 mod errors;
+mod exits;
 mod extension;
 mod faults;
 mod model;
@@ -16,7 +18,9 @@ mod pod_restarts;
 
 pub(super) use assemble::assemble;
 pub(super) use data_loss::checked_data_loss;
+pub use dependencies::{DependencyRecovery, RecoverySign};
 pub use errors::CommonError;
+pub use exits::NodeExit;
 pub use extension::{Registered, ReportExtension, Section};
 pub use faults::FaultSummary;
 pub use model::{RunResult, SCHEMA};

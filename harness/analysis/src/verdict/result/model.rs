@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 use firedrill_core::base::Exit;
 use serde::{Deserialize, Serialize};
 
-use super::{errors::CommonError, faults::FaultSummary, pod_restarts::RestartBreakdown};
+use super::{
+    dependencies::DependencyRecovery, errors::CommonError, exits::NodeExit, faults::FaultSummary,
+    pod_restarts::RestartBreakdown,
+};
 use crate::{
     checks::{DataLoss, Finding, Verdict},
     metrics::{FaultDistribution, LoadSummary, admin::OperationMetrics, recovery::Row},
@@ -85,6 +88,12 @@ pub struct RunResult {
     /// Where the time of each pod's restart went.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pod_restarts: Vec<RestartBreakdown>,
+    /// For each fault on a dependency, its recovery and what each system that depends on it added.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dependencies: Vec<DependencyRecovery>,
+    /// The nodes that exited by themselves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub exits: Vec<NodeExit>,
     /// The metrics that extensions report.
     #[serde(flatten)]
     pub sections: BTreeMap<String, serde_json::Value>,

@@ -4,6 +4,7 @@
 //! The tests of containers need `--features docker`.
 
 mod agent;
+mod applications;
 #[cfg(feature = "docker")]
 mod attached;
 mod cli;
@@ -198,6 +199,15 @@ pub(crate) fn tests() -> Vec<Test> {
         add!([], server_faults(process): freeze_that_something_else_ends_is_inconclusive);
     }
     add!([], http: load_returns_to_restarted_nodes_and_a_broken_one_fails_the_run, missing_header_is_named_in_every_report);
+    for (isolation, needs) in [("namespaces", &[Namespaces][..]), ("proxy", &[])] {
+        add!(needs, applications(isolation):
+            faults_reach_only_the_dependency_that_they_name,
+            request_takes_effect_although_its_reply_is_dropped);
+    }
+    add!([Namespaces], applications: moved_name_leads_new_connections_to_another_node);
+    add!([], applications:
+        worker_that_exits_with_status_0_is_reported_and_may_be_restarted,
+        drill_starts_a_dependency_and_kills_it);
     add!([Namespaces], missed_faults: namespaces_cut_connections_to_learnt_addresses);
     add!([Namespaces], missed_faults("namespaces"): idle_partition_is_inconclusive);
     add!([], missed_faults("proxy"): idle_partition_is_inconclusive);

@@ -47,6 +47,7 @@ pub(crate) fn run(role: &str) -> ExitCode {
         ["http", address] => super::http::serve(address),
         ["member", address] => super::migrations::serve(address),
         ["witness", address, index, tasks] => super::server_faults::serve(address, index, tasks),
+        ["front", address, store] => super::applications::serve(address, store),
         ["store"] => super::closures::kv_store::main().unwrap(),
         ["driver", traits] => super::fake_broker::serve(traits),
         #[cfg(feature = "docker")]

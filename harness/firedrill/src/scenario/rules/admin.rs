@@ -2,34 +2,74 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use firedrill_core::base::{Template, did_you_mean};
+use firedrill_core::base::{Field, Template, did_you_mean};
 
-use crate::scenario::{CommandSpec, Findings, SystemEntry};
+use crate::scenario::{CommandSpec, Findings, Scenario, SystemEntry};
 
 /// Placeholders allowed in `command` and `env`.
 const COMMAND_FIELDS: &[&str] = &[
-    "name", "index", "zone", "ip", "dir", "disk", "port", "listen", "address", "peers",
+    "name", "index", "zone", "ip", "ipv6", "host", "dir", "disk", "port", "listen", "address", "peers",
 ];
 
 /// Checks the placeholders of commands.
-pub(super) struct Templates {
+#[derive(Clone)]
+pub(super) struct Templates<'a> {
+    pub(super) system: &'a SystemEntry,
     fields: Vec<String>,
     ports: Vec<String>,
+    /// The ports of each other system, or `None` if this one does not depend on it.
+    others: BTreeMap<&'a str, Option<Vec<String>>>,
     /// Whether any text so far has used `{disk}`.
     uses_disk: bool,
 }
 
-impl Templates {
-    /// Allows the placeholders of `command`, also for the leader and for each node by name.
-    pub(super) fn new(system: &SystemEntry) -> Self {
+impl<'a> Templates<'a> {
+    /// Allows the placeholders of `command` in the system called `name`: also for the leader, for each node by name, and for the
+    /// systems that it depends on.
+    pub(super) fn new(scenario: &'a Scenario, name: &str, system: &'a SystemEntry) -> Self {
         let mut templates = Self {
+            system,
             fields: COMMAND_FIELDS.iter().map(ToString::to_string).collect(),
             ports: system.port_names(),
+            others: BTreeMap::new(),
             uses_disk: false,
         };
         templates.allow_node("leader");
-        for node in system.topology().nodes {
-            templates.allow_node(&node.name);
+        let nodes = Vec::from_iter(system.topology().nodes.into_iter().map(|it| it.name));
+        nodes.iter().for_each(|node| templates.allow_node(node));
+        let dependencies = scenario.dependencies_of(name);
+        for (other, entry) in scenario.systems().into_iter().filter(|it| it.0 != name) {
+            // A node hides a system of the same name.
+            let Some(own) = entry
+                .command()
+                .filter(|it| !it.is_attached() && !nodes.iter().any(|it| it == other))
+            else {
+                continue;
+            };
+            let ports = if own.is_worker() {
+                Vec::new()
+            } else {
+                entry.port_names()
+            };
+            templates
+                .others
+                .insert(other, dependencies.contains(other).then_some(ports));
+            templates
+                .fields
+                .extend(["addresses", "hosts"].map(|field| format!("{other}.{field}")));
+            if entry
+                .all_nodes()
+                .names()
+                .iter()
+                .filter(|node| own.is_entry(node))
+                .count()
+                == 1
+            {
+                templates.allow_node(other);
+            }
+            for node in entry.topology().nodes {
+                templates.allow_node(&format!("{other}.{}", node.name));
+            }
         }
         templates
     }
@@ -55,12 +95,27 @@ impl Templates {
         let is_disk = |name: &str| name.rsplit('.').next() == Some("disk");
         self.uses_disk |= Template::parse(text).is_ok_and(|text| text.fields().any(|field| is_disk(&field.name)));
         let fields: Vec<&str> = self.fields.iter().map(String::as_str).collect();
-        template(text, &fields, &self.ports, path, findings);
+        let template = Template::parse(text);
+        let Ok(template) = template.inspect_err(|error| findings.add(path, error.to_string())) else {
+            return;
+        };
+        for field in template.fields() {
+            let (prefix, name) = field.name.split_once('.').unwrap_or_default();
+            match self.others.get(prefix) {
+                None => check_field(field, &fields, &self.ports, path, findings),
+                Some(None) => findings.add(path, format!("`{field}` needs that system to start first; add `depends_on: [{prefix}]`")),
+                Some(Some(_)) if COMMAND_FIELDS.contains(&name) && !fields.contains(&field.name.as_str()) => findings.add(
+                    path,
+                    format!("`{field}` is ambiguous, because `{prefix}` has several nodes; name one, as in `{{{prefix}.n1.{name}}}`, or use `{{{prefix}.addresses:client}}` or `{{{prefix}.hosts}}` for all"),
+                ),
+                Some(Some(ports)) => check_field(field, &fields, ports, path, findings),
+            }
+        }
     }
 }
 
-pub(super) fn commands(system: &SystemEntry, own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
-    let mut templates = Templates::new(system);
+pub(super) fn commands(allowed: &Templates<'_>, own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
+    let (system, mut templates) = (allowed.system, allowed.clone());
     let mut process = |path: &str, command: &Option<Vec<String>>, env, findings: &mut Findings<'_>| {
         findings.check(
             command.as_ref().is_none_or(|it| !it.is_empty()),
@@ -89,6 +144,7 @@ pub(super) fn commands(system: &SystemEntry, own: &CommandSpec, path: &str, find
     }
     templates.command(&own.init, &format!("{path}.init"), findings);
     templates.command(&own.setup, &format!("{path}.setup"), findings);
+    templates.command(own.ready_command(), &format!("{path}.ready.command"), findings);
     for (name, role) in &own.roles {
         let init = role.init.as_deref().unwrap_or_default();
         templates.command(init, &format!("{path}.roles.{name}.init"), findings);
@@ -112,7 +168,7 @@ pub(super) fn commands(system: &SystemEntry, own: &CommandSpec, path: &str, find
         &format!("{path}.join_args"),
         || "`join_args` cannot extend an image's default command; add `command`, or use `join_env`".to_owned(),
     );
-    let mut joining = Templates::new(system);
+    let mut joining = allowed.clone();
     joining
         .fields
         .extend(operations.add_member.as_ref().map(|_| "printed".to_owned()));
@@ -162,28 +218,32 @@ pub(super) fn template(text: &str, fields: &[&str], ports: &[String], path: &str
         Err(error) => return findings.add(path, error.to_string()),
     };
     for field in template.fields() {
-        let known = fields.iter().any(|known| *known == field.name);
-        let name = field.name.rsplit('.').next().unwrap_or_default();
-        let chooses_port = matches!(name, "port" | "listen" | "address");
-        if matches!(field.name.as_str(), "port" | "listen") && !known {
-            findings.add(
-                path,
-                format!(
-                    "`{field}` would bypass the links that faults act on; use `{{address:{}}}`",
-                    field.argument
-                ),
-            );
-        } else if !known {
-            let hint = did_you_mean(&field.name, fields.iter().copied());
-            findings.add(path, format!("unknown placeholder `{field}`; {hint}"));
-        } else if chooses_port && !ports.contains(&field.argument) {
-            let hint = did_you_mean(&field.argument, ports.iter().map(String::as_str));
-            findings.add(
-                path,
-                format!("`{field}`: no port is named `{}`; {hint}", field.argument),
-            );
-        } else if !chooses_port && name != "printed" && !field.argument.is_empty() {
-            findings.add(path, format!("`{field}` takes no argument; use `{{{}}}`", field.name));
-        }
+        check_field(field, fields, ports, path, findings);
+    }
+}
+
+fn check_field(field: &Field, fields: &[&str], ports: &[String], path: &str, findings: &mut Findings<'_>) {
+    let known = fields.iter().any(|known| *known == field.name);
+    let name = field.name.rsplit('.').next().unwrap_or_default();
+    let chooses_port = matches!(name, "port" | "listen" | "address" | "addresses");
+    if matches!(field.name.as_str(), "port" | "listen") && !known {
+        findings.add(
+            path,
+            format!(
+                "`{field}` would bypass the links that faults act on; use `{{address:{}}}`",
+                field.argument
+            ),
+        );
+    } else if !known {
+        let hint = did_you_mean(&field.name, fields.iter().copied());
+        findings.add(path, format!("unknown placeholder `{field}`; {hint}"));
+    } else if chooses_port && !ports.contains(&field.argument) {
+        let hint = did_you_mean(&field.argument, ports.iter().map(String::as_str));
+        findings.add(
+            path,
+            format!("`{field}`: no port is named `{}`; {hint}", field.argument),
+        );
+    } else if !chooses_port && name != "printed" && !field.argument.is_empty() {
+        findings.add(path, format!("`{field}` takes no argument; use `{{{}}}`", field.name));
     }
 }

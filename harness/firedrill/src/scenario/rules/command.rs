@@ -1,12 +1,14 @@
 //! Validates external (`command`) systems.
 
-use super::admin::{self, template};
+use firedrill_core::base::HumanDuration;
+
+use super::admin::{self, Templates, template};
 use crate::scenario::{ClientKind, CommandSpec, Findings, Ready, SystemEntry};
 
 /// Placeholders allowed in a volume's host path.
 const VOLUME_FIELDS: &[&str] = &["name", "index", "zone", "dir"];
 /// Placeholders allowed in the `peers` template.
-const PEERS_FIELDS: &[&str] = &["name", "index", "zone", "ip", "address"];
+const PEERS_FIELDS: &[&str] = &["name", "index", "zone", "ip", "ipv6", "host", "address"];
 
 /// The keys that configure a node's container, and so conflict with containers that are configured elsewhere.
 const CONTAINER_KEYS: &[&str] = &[
@@ -28,26 +30,32 @@ const CONTAINER_KEYS: &[&str] = &[
     "disk",
     "isolation",
     "egress",
+    "entry_nodes",
+    "restart",
 ];
 
 /// Maximum generator pods per system.
 const GENERATORS_MAX: u16 = 64;
 
-/// Validates a system of kind command. `own_client` says that a test sends the load.
+/// Validates a system of kind command. `needs_client` says that firedrill sends it a load.
 pub(super) fn command(
-    system: &SystemEntry,
+    templates: &Templates<'_>,
     own: &CommandSpec,
-    own_client: bool,
+    needs_client: bool,
     path: &str,
     findings: &mut Findings<'_>,
 ) {
-    let has_client = own_client || own.client.is_some() || own.driver.is_some();
-    for (key, is_set) in [("ready", own.ready.is_some()), ("client", has_client)] {
+    let system = templates.system;
+    let has_client = !needs_client || own.client.is_some() || own.driver.is_some();
+    // Compose waits for the health checks of its services.
+    let has_ready = own.ready.is_some() || (own.compose.is_some() && own.attach.is_empty());
+    for (key, is_set) in [("ready", has_ready), ("client", has_client)] {
         findings.check(is_set, path, || {
             format!("a system of kind command needs `{key}`; add `{key}: ...`")
         });
     }
-    attach(system, own, path, findings);
+    attach(system, own, needs_client, path, findings);
+    lifecycle(system, own, path, findings);
     super::driver::driver(own, path, findings);
     findings.check(
         own.writeback.is_none() || own.disk == Some(firedrill_system::DiskKind::Volatile),
@@ -55,9 +63,10 @@ pub(super) fn command(
         || "`writeback` needs `disk: volatile`; set that, or remove the key".to_owned(),
     );
     generators(own, &format!("{path}.generators"), findings);
-    let http = matches!(own.client, None | Some(ClientKind::Http)) && !matches!(own.ready, Some(Ready::Grpc(_)));
+    let http = matches!(own.client, None | Some(ClientKind::Http | ClientKind::WebSocket))
+        && !matches!(own.ready, Some(Ready::Grpc(_)));
     findings.check(own.tls.is_none() || http, &format!("{path}.tls"), || {
-        "`tls` needs `client: http` or a `driver`, and `ready` by `tcp` or `http`; change those or remove `tls`"
+        "`tls` needs `client: http`, `client: websocket` or a `driver`, and `ready` by `tcp` or `http`; change those or remove `tls`"
             .to_owned()
     });
     let ports = system.port_names();
@@ -66,7 +75,7 @@ pub(super) fn command(
         &format!("{path}.ports"),
         || "no port is named `client`, which receives the load; add it".to_owned(),
     );
-    admin::commands(system, own, path, findings);
+    admin::commands(templates, own, path, findings);
     volumes(system, own, &format!("{path}.volumes"), findings);
     // Entries for a compose file are checked once Compose has resolved it.
     for entry in own.use_existing.iter().filter(|_| own.compose.is_none()) {
@@ -97,6 +106,39 @@ pub(super) fn command(
     }
 }
 
+/// Validates how nodes become ready, are restarted and are entered.
+fn lifecycle(system: &SystemEntry, own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
+    let problem = match &own.ready {
+        Some(Ready::Log(text)) if text.trim().is_empty() => Some("`log` is empty; write text that the node prints"),
+        Some(Ready::Log(_)) if own.pods.is_some() => {
+            Some("the output of pods is not read; use `tcp`, `http` or `grpc`")
+        }
+        Some(Ready::Command(command)) if command.is_empty() => {
+            Some("the command is empty; write the program and its arguments")
+        }
+        Some(Ready::Command(_)) if own.is_attached() || own.pods.is_some() => {
+            Some("a command runs only on nodes that the run starts; use another probe")
+        }
+        _ => None,
+    };
+    problem.inspect(|problem| findings.add(&format!("{path}.ready"), *problem));
+    if let Some(delay) = own.restart_delay {
+        let path = format!("{path}.restart_delay");
+        findings.check_range(
+            &path,
+            delay,
+            HumanDuration::from_millis(10)..=HumanDuration::from_secs(600),
+        );
+        findings.check(own.restarts_after().is_some(), &path, || {
+            "`restart_delay` needs `restart: on_exit`; set that, or remove the key".to_owned()
+        });
+    }
+    let nodes = system.all_nodes().names();
+    for (index, node) in own.entry_nodes.iter().enumerate() {
+        findings.check_known(&format!("{path}.entry_nodes[{index}]"), "node", node, &nodes);
+    }
+}
+
 fn generators(own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
     let Some(count) = own.generators else { return };
     findings.check_range(path, count, 1..=GENERATORS_MAX);
@@ -119,7 +161,7 @@ fn volumes(system: &SystemEntry, own: &CommandSpec, path: &str, findings: &mut F
 }
 
 /// Validates that nodes come from exactly one source: a command or image, running containers, pods or a Compose file.
-fn attach(system: &SystemEntry, own: &CommandSpec, path: &str, findings: &mut Findings<'_>) {
+fn attach(system: &SystemEntry, own: &CommandSpec, has_load: bool, path: &str, findings: &mut Findings<'_>) {
     let composed = own.compose.is_some();
     findings.check(composed == own.services.is_some(), path, || {
         "`compose` needs `services` to say which services are the nodes; set both or neither".to_owned()
@@ -164,7 +206,7 @@ fn attach(system: &SystemEntry, own: &CommandSpec, path: &str, findings: &mut Fi
     }
     let path = format!("{path}.attach");
     let mut ports = own.attach.keys().peekable();
-    findings.check(ports.peek().is_some(), &path, || {
+    findings.check(ports.peek().is_some() || (composed && !has_load), &path, || {
         "no node receives load; list a node and its port, such as `attach: { web: 8080 }`".to_owned()
     });
     let nodes = system.all_nodes().names();

@@ -55,6 +55,15 @@ pub(super) fn guarantee_applies(
     let Some(entries) = system.command().and_then(|own| own.guarantee.as_ref()) else {
         return;
     };
+    // A dependency keeps the keys of its preset.
+    if scenario
+        .systems()
+        .iter()
+        .any(|it| it.1.depends_on.iter().any(|it| it == name))
+        && !scenario.has_load_on(name)
+    {
+        return;
+    }
     let classes = classes(scenario, name, system);
     // Only `put.lost` covers the final read.
     let class = if classes.contains("put") { "put" } else { "deliver" };

@@ -147,12 +147,9 @@ fn operation_settings(scenario: &Scenario, findings: &mut Findings<'_>) {
     }
 }
 
-/// Returns the name of the system that `load` targets, which it may omit if there is only one.
+/// Returns the name of the system that `load` targets, which it may omit for the one that users reach.
 fn system_of<'a>(scenario: &'a Scenario, load: &'a LoadEntry) -> Option<&'a str> {
-    match scenario.systems()[..] {
-        [(only, _)] => load.system.as_deref().or(Some(only)),
-        _ => load.system.as_deref(),
-    }
+    load.system.as_deref().or_else(|| Some(scenario.system_named(None)?.0))
 }
 
 /// Checks that request loads on one system differ only in `sessions`, because they share one client.
@@ -228,9 +225,9 @@ fn http_request(request: &RequestSpec, path: &str, findings: &mut Findings<'_>) 
     }
     if let Some(status) = &request.status {
         let codes = status.codes();
-        let valid = !codes.is_empty() && codes.iter().all(|code| (200..600).contains(code));
+        let valid = !codes.is_empty() && codes.iter().all(|code| *code == 101 || (200..600).contains(code));
         findings.check(valid, &format!("{path}.status"), || {
-            format!("`status: {codes:?}` is invalid; write at least one code, each from 200 to 599")
+            format!("`status: {codes:?}` is invalid; write at least one code, each 101 or from 200 to 599")
         });
     }
     for (key, text) in [
@@ -251,6 +248,20 @@ fn http_request(request: &RequestSpec, path: &str, findings: &mut Findings<'_>) 
     findings.check(!is_undecidable, &format!("{path}.excludes"), || {
         "`excludes` needs the whole body, which `stream: true` does not read; use `expect` or `contains`".to_owned()
     });
+}
+
+fn websocket_request(request: &RequestSpec, path: &str, findings: &mut Findings<'_>) {
+    let has_conditions = [&request.expect, &request.contains, &request.excludes]
+        .iter()
+        .any(|it| it.is_some());
+    match &request.send {
+        Some(text) => findings.check(text.contains("{id}"), &format!("{path}.send"), || {
+            "the message lacks `{id}`, so its reply could not be told from other messages; add it to a field that the reply repeats".to_owned()
+        }),
+        None => findings.check(!has_conditions, path, || {
+            "without `send`, a request is only a handshake and has no reply to check; add `send`".to_owned()
+        }),
+    }
 }
 
 fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings: &mut Findings<'_>) {
@@ -283,18 +294,22 @@ fn one_load(load: &LoadEntry, system: Option<&SystemEntry>, path: &str, findings
     // A missing client has its own finding.
     let with_client = system.filter(|it| it.client().is_some() || it.has_driver() || it.kind != SystemKind::Command);
     if let (Some(request), Some(client)) = (&load.request, with_client.map(SystemEntry::client)) {
-        if client == Some(ClientKind::Http) {
+        if matches!(client, Some(ClientKind::Http | ClientKind::WebSocket)) {
             http_request(request, &format!("{path}.request"), findings);
+        }
+        if client == Some(ClientKind::WebSocket) {
+            websocket_request(request, &format!("{path}.request"), findings);
         }
         // The keys that are not set are not serialized.
         let given = serde_json::json!(request);
         for field in given.as_object().into_iter().flat_map(|it| it.keys()) {
             let clients = match field.as_str() {
                 "sessions" => continue,
-                "path" => &[ClientKind::Http, ClientKind::GrpcHealth][..],
-                "send" => &[ClientKind::Tcp],
+                "path" => &[ClientKind::Http, ClientKind::WebSocket, ClientKind::GrpcHealth][..],
+                "send" => &[ClientKind::Tcp, ClientKind::WebSocket],
                 "key_scope" => &[],
-                "expect" => &[ClientKind::Tcp, ClientKind::Http],
+                "expect" => &[ClientKind::Tcp, ClientKind::Http, ClientKind::WebSocket],
+                "headers" | "contains" | "excludes" | "connections" => &[ClientKind::Http, ClientKind::WebSocket],
                 _ => &[ClientKind::Http],
             };
             let is_supported = client.is_some_and(|client| clients.contains(&client));

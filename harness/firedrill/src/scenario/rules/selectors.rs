@@ -58,7 +58,10 @@ pub(super) fn check_selection(scenario: &Scenario, expr: &Expr) -> Result<(), St
     if !matches!(expr.fault(), RUN | EVERY_FAULT) {
         let (id, step) = (expr.fault(), step_of(scenario, expr)?);
         // Service levels and recovery may be measured on one system during a fault on another.
-        if let Some(target) = step.system.as_deref().filter(|_| expr.metric.scope == Scope::Operation) {
+        if let Some(target) = scenario
+            .system_of_step(step)
+            .filter(|_| expr.metric.scope == Scope::Operation)
+        {
             let (metric, place) = (expr.metric.name, place(&systems));
             narrow(&mut systems, target, |name, _| vec![name.to_owned()]).map_err(|_| {
                 format!(

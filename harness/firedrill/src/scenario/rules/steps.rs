@@ -6,14 +6,14 @@ use firedrill_backend::Plane;
 use firedrill_core::base::{DURATION_MAX, HumanDuration};
 
 use super::{admin::Templates, loads::named_system, selectors::reports};
-use crate::scenario::{Findings, Scenario, Step, SystemEntry, WhenEvent, model::FAULTS_MAX};
+use crate::scenario::{Findings, Scenario, Step, WhenEvent, model::FAULTS_MAX};
 
 /// Maximum steps per scenario.
 const STEPS_MAX: usize = 100;
 
 pub(super) fn steps(scenario: &Scenario, findings: &mut Findings<'_>) {
     if let Some(model) = &scenario.fault_model {
-        model.validate(findings);
+        model.validate("fault_model", findings);
     }
     findings.check(scenario.steps.len() <= STEPS_MAX, "steps", || {
         format!("{} steps are too many; use at most {STEPS_MAX}", scenario.steps.len())
@@ -107,20 +107,27 @@ fn one_step(scenario: &Scenario, step: &Step, path: &str, findings: &mut Finding
             "`heal_after: 0s` would heal the fault immediately; use a longer duration".to_owned()
         });
     }
-    let system = named_system(scenario, step.system.as_deref(), &format!("{path}.system"), findings);
-    if let Some(topology) = system.map(SystemEntry::topology) {
-        let path = format!("{path}.{}", info.name);
-        if let Err(error) = step.fault.check(&topology) {
-            findings.add(&path, error.to_string());
-        } else if step.fault.plane() == Some(Plane::Peer) && topology.nodes.len() + topology.gateways.len() == 1 {
-            findings.add(
-                &path,
-                "the fault acts on the traffic between nodes, but the system has only one; add nodes, or use a fault \
-                 with `plane: client`",
-            );
-        }
+    let name = scenario.system_of_step(step);
+    let system = named_system(scenario, name, &format!("{path}.system"), findings);
+    let Some((name, system)) = system.and(scenario.system_named(name)) else {
+        return;
+    };
+    let topologies = scenario
+        .systems()
+        .into_iter()
+        .map(|(name, it)| (name.to_owned(), it.topology()));
+    let (topology, path) = (system.topology(), format!("{path}.{}", info.name));
+    let is_single = topology.nodes.len() + topology.gateways.len() == 1 && system.depends_on.is_empty();
+    if let Err(error) = step.fault.check_among(name, &topologies.collect()) {
+        findings.add(&path, error.to_string());
+    } else if step.fault.plane() == Some(Plane::Peer) && is_single && !step.fault.crosses_from(name) {
+        findings.add(
+            &path,
+            "the fault acts on the traffic between nodes, but the system has only one; add nodes, or use a fault \
+             with `plane: client`",
+        );
     }
-    for (system, command) in system.into_iter().cycle().zip(step.fault.commands()) {
-        Templates::new(system).command(command, &format!("{path}.{}.command", info.name), findings);
+    for command in step.fault.commands() {
+        Templates::new(scenario, name, system).command(command, &format!("{path}.command"), findings);
     }
 }

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use super::command::command;
-use crate::scenario::{Findings, NODES_MAX, Name, Nodes, Scenario, SystemEntry, SystemKind, SystemSettings};
+use super::{admin::Templates, command::command};
+use crate::scenario::{Findings, MAIN, NODES_MAX, Name, Nodes, Scenario, SystemEntry, SystemKind, SystemSettings};
 
 /// Maximum systems per scenario.
-const SYSTEMS_MAX: usize = 4;
+const SYSTEMS_MAX: usize = 8;
 
 pub(super) fn systems(scenario: &Scenario, own_client: bool, findings: &mut Findings<'_>) {
     let several = scenario.systems.as_ref();
     match (&scenario.system, several) {
-        (Some(_), Some(_)) => findings.add("systems", "`system` and `systems` are both given; keep one"),
+        (Some(_), Some(several)) if several.contains_key(MAIN) => {
+            findings.add("systems.main", "`system` is called `main` already; rename this one");
+        }
         (None, None) => findings.add(
             "",
             "no system is given; add `system: { kind: command, ... }` or `system: { preset: NAME_OR_FILE }`, or start from `firedrill new`",
@@ -19,8 +21,13 @@ pub(super) fn systems(scenario: &Scenario, own_client: bool, findings: &mut Find
         _ => {}
     }
     if let Some(several) = several {
-        findings.check((1..=SYSTEMS_MAX).contains(&several.len()), "systems", || {
-            format!("{} systems are out of range; use 1 to {SYSTEMS_MAX}", several.len())
+        let systems = scenario.systems();
+        findings.check((1..=SYSTEMS_MAX).contains(&systems.len()), "systems", || {
+            format!("{} systems are out of range; use 1 to {SYSTEMS_MAX}", systems.len())
+        });
+        let nodes: usize = systems.iter().map(|it| it.1.topology().nodes.len()).sum();
+        findings.check(nodes <= NODES_MAX, "systems", || {
+            format!("the systems have {nodes} nodes together; use up to {NODES_MAX}")
         });
         for name in several.keys() {
             findings.check(name.parse::<Name>().is_ok(), &format!("systems.{name}"), || {
@@ -31,12 +38,27 @@ pub(super) fn systems(scenario: &Scenario, own_client: bool, findings: &mut Find
         }
     }
     for (name, system) in scenario.systems() {
-        let path = if several.is_some() {
+        let path = if several.is_some_and(|it| it.contains_key(name)) {
             format!("systems.{name}")
         } else {
             "system".to_owned()
         };
-        one_system(system, own_client, &path, findings);
+        one_system(system, &path, findings);
+        dependencies(scenario, name, system, &path, findings);
+        if let Some(own) = system.command() {
+            // Without any load, the missing load is reported too.
+            let needs_client = !own_client && (scenario.has_load_on(name) || scenario.systems().len() == 1);
+            command(
+                &Templates::new(scenario, name, system),
+                own,
+                needs_client,
+                &path,
+                findings,
+            );
+        }
+        if let Some(model) = &system.fault_model {
+            model.validate(&format!("{path}.fault_model"), findings);
+        }
         super::driver::guarantee_applies(scenario, name, system, &path, findings);
         if let Some(settings) = system.registered_settings() {
             settings.validate(system, &scenario.systems(), &path, findings);
@@ -44,7 +66,20 @@ pub(super) fn systems(scenario: &Scenario, own_client: bool, findings: &mut Find
     }
 }
 
-fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut Findings<'_>) {
+fn dependencies(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
+    let names = Vec::from_iter(scenario.systems().into_iter().map(|it| it.0));
+    for (index, other) in system.depends_on.iter().enumerate() {
+        let path = format!("{path}.depends_on[{index}]");
+        findings.check_known(&path, "system", other, &names);
+        findings.check(!scenario.dependencies_of(other).contains(name), &path, || {
+            format!(
+                "`{name}` depends on `{other}`, which depends on `{name}`, so neither can start; remove one of the two"
+            )
+        });
+    }
+}
+
+fn one_system(system: &SystemEntry, path: &str, findings: &mut Findings<'_>) {
     let kind = system.kind.name();
     for (name, timeout) in [
         ("start_timeout", system.start_timeout),
@@ -83,9 +118,6 @@ fn one_system(system: &SystemEntry, own_client: bool, path: &str, findings: &mut
                 zones.len()
             )
         });
-    }
-    if let Some(own) = system.command() {
-        command(system, own, own_client, path, findings);
     }
     spares_and_release(system, path, findings);
     project(system, path, findings);

@@ -11,6 +11,8 @@ use super::{
     spec::RELEASES,
 };
 
+/// Maximum nodes, including spares.
+const NODES_MAX: u32 = 15;
 /// Maximum gateways per zone.
 pub(super) const GATEWAYS_MAX: u32 = 8;
 /// Maximum registry members and queued messages per gateway.
@@ -33,6 +35,10 @@ pub(super) fn validate(
     findings: &mut Findings<'_>,
 ) {
     let nodes = u32::try_from(common.nodes.count()).unwrap_or(u32::MAX);
+    let all = nodes.saturating_add(common.spares.unwrap_or(0));
+    findings.check(all <= NODES_MAX, &format!("{path}.nodes"), || {
+        format!("{all} nodes and spares are too many for the chat service; use up to {NODES_MAX}")
+    });
     let replicas_max = nodes.clamp(1, REPLICAS_MAX);
     check_count(system.replicas, replicas_max, &format!("{path}.replicas"), findings);
     check_count(system.shards, SHARDS_MAX, &format!("{path}.shards"), findings);

@@ -2,7 +2,8 @@
 //!
 //! That follows from each fault's declared scope. A node that dies or freezes affects the operations that are sent to it, the
 //! sessions that use it, the shards that it leads and those that lose their majority. A client link affects the clients at its
-//! end, and a client fault the sessions that it selects. Any other fault affects the whole system.
+//! end, and a client fault the sessions that it selects. Any other fault affects the whole system, as does one on a system
+//! that it depends on.
 
 use std::{
     borrow::Borrow,
@@ -142,10 +143,17 @@ pub(super) fn affected<'a>(
 ) -> Affected<'a> {
     let (mut affected, mut node_faults, mut client_faults) = (Affected::default(), Vec::new(), Vec::new());
     let is_active = |it: &&FaultWindow| requested_at(it) < period.end && it.ended().unwrap_or(NEVER) >= period.start;
-    let faults = history.faults_of(&system.name).filter(is_active);
+    let is_relevant = |it: &&FaultWindow| it.system == system.name || system.depends_on.contains(&it.system);
+    let faults = history.faults.iter().filter(is_relevant).filter(is_active);
     for fault in faults.filter(|fault| fault.outcome != FaultOutcome::Skipped) {
         let (at, mut shards) = (requested_at(fault), fault.shards.clone());
-        match &fault.effects.scope {
+        // Which clients need which part of a dependency is unknown.
+        let is_own = fault.system == system.name;
+        match if is_own {
+            &fault.effects.scope
+        } else {
+            &FaultScope::System
+        } {
             FaultScope::Nodes if fault.targets.iter().all(|it| holds_replicas(system, it)) => {
                 shards.extend(led_shards(system, fault).chain(without_majority(history, system, fault)));
                 affected.nodes.add(fault.targets.iter().cloned(), at);

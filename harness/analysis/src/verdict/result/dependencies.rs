@@ -1,0 +1,155 @@
+//! Compares the recovery of each system with that of the system that it depends on.
+
+use firedrill_core::{
+    base::{Nanos, millis},
+    history::{FaultWindow, Observed},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    metrics::{
+        Measurement,
+        recovery::{ALL_CLIENTS, Row},
+    },
+    window::{History, SystemView},
+};
+
+/// How a system came through one fault on a dependency, or on the way to it. Times count from the fault's effect.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct DependencyRecovery {
+    /// The fault's id.
+    pub fault: String,
+    /// The system that depends on the other.
+    pub system: String,
+    /// The system that the fault hit.
+    pub dependency: String,
+    /// What `dependency_ms` is measured by.
+    pub measured_by: RecoverySign,
+    /// The time until the dependency was usable again.
+    pub dependency_ms: Measurement,
+    /// The longest time to recover of the system's own operations.
+    pub system_ms: Measurement,
+    /// How much longer the system took than its dependency. It is 0 if the system was back first.
+    pub added_ms: Measurement,
+}
+
+/// What shows that a dependency is usable again. The first that applies is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RecoverySign {
+    /// Its own load recovered.
+    Clients,
+    /// A new leader reported itself.
+    NewLeader,
+    /// The fault ended, and any nodes that it stopped were ready.
+    Heal,
+}
+
+pub(super) fn recoveries(history: &History, rows: &[Row]) -> Vec<DependencyRecovery> {
+    let mut all = Vec::new();
+    for system in history.systems.values() {
+        let dependencies = system.depends_on.iter().filter_map(|name| history.systems.get(name));
+        for dependency in dependencies {
+            let is_on_link = |fault: &FaultWindow| {
+                let mut ends = fault.targets.iter().flat_map(|it| it.split("->"));
+                ends.any(|end| {
+                    end.trim_end_matches("/peer")
+                        .split_once('.')
+                        .is_some_and(|it| it.1 == dependency.name)
+                })
+            };
+            let is_relevant =
+                |it: &&FaultWindow| it.system == dependency.name || (it.system == system.name && is_on_link(it));
+            for fault in history.faults.iter().filter(is_relevant) {
+                let Some((effective, system_ms)) = fault.effective.zip(time_to_recover(rows, &system.name, fault))
+                else {
+                    continue;
+                };
+                // A fault on a link leaves the dependency's own clients and its leader alone.
+                let own = Some(dependency).filter(|_| !is_on_link(fault));
+                let by_clients = own.and_then(|it| time_to_recover(rows, &it.name, fault));
+                let by_leader = || Some((RecoverySign::NewLeader, new_leader(history, own?, fault, effective)?));
+                let by_heal = fault
+                    .ended()
+                    .map_or(Measurement::Never, |at| Measurement::between(effective, at, 0));
+                let (measured_by, dependency_ms) = (by_clients.map(|it| (RecoverySign::Clients, it)))
+                    .or_else(by_leader)
+                    .unwrap_or((RecoverySign::Heal, by_heal));
+                all.push(DependencyRecovery {
+                    fault: fault.id.clone(),
+                    system: system.name.clone(),
+                    dependency: dependency.name.clone(),
+                    measured_by,
+                    dependency_ms,
+                    system_ms,
+                    added_ms: added(system_ms, dependency_ms),
+                });
+            }
+        }
+    }
+    all
+}
+
+/// Returns the longest time to recover from `fault` of any class of `system`, or `None` if the system has no load.
+fn time_to_recover(rows: &[Row], system: &str, fault: &FaultWindow) -> Option<Measurement> {
+    let own = rows
+        .iter()
+        .filter(|it| it.system == system && it.fault == fault.id && it.group == ALL_CLIENTS);
+    own.map(|it| it.time_to_recover_ms).reduce(Measurement::longer)
+}
+
+/// Returns the time until the last group that changed its leader had the new one. The change must come before the next fault that
+/// follows the heal.
+fn new_leader(history: &History, system: &SystemView, fault: &FaultWindow, effective: Nanos) -> Option<Measurement> {
+    let starts = history.faults_of(&system.name).filter_map(|it| it.effective);
+    let next = starts
+        .filter(|at| *at > effective && fault.ended().is_some_and(|end| *at >= end))
+        .min();
+    let (before, after) = system
+        .observed
+        .split_at(system.observed.partition_point(|it| it.at < effective));
+    let leaders = |it: &'_ Observed| {
+        Vec::from_iter(
+            it.groups()
+                .iter()
+                .filter(|it| it.leader)
+                .map(|it| (it.group.clone(), it.term)),
+        )
+    };
+    let mut terms = std::collections::BTreeMap::from_iter(before.iter().flat_map(leaders));
+    let mut last = None;
+    for sample in after.iter().take_while(|it| it.at < next.unwrap_or(history.load_end())) {
+        for (group, term) in leaders(sample) {
+            if terms.get(&group).is_some_and(|old| term > *old) {
+                terms.remove(&group);
+                last = Some(sample);
+            }
+        }
+    }
+    let sample = last?;
+    let previous = system
+        .observed
+        .iter()
+        .rfind(|it| it.node == sample.node && it.at < sample.at);
+    let since = previous.map_or(effective, |it| it.requested.unwrap_or(it.at).max(effective));
+    Some(Measurement::interval(
+        millis(sample.at.since(effective)),
+        millis(sample.at.since(since)),
+        0.0,
+    ))
+}
+
+fn added(system: Measurement, dependency: Measurement) -> Measurement {
+    let parts = |it: Measurement| match it {
+        Measurement::None => Some((0.0, 0.0, 0.0)),
+        _ => Some((it.value()?, it.low()?, it.high()?)),
+    };
+    match (parts(system), parts(dependency)) {
+        (Some(own), Some(other)) => {
+            let [value, low, high] = [own.0 - other.0, own.1 - other.2, own.2 - other.1].map(|it| it.max(0.0));
+            Measurement::interval(value, value - low, high - value)
+        }
+        (None, Some(_)) => system,
+        _ => Measurement::Unresolved,
+    }
+}

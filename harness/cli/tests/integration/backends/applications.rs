@@ -1,0 +1,188 @@
+//! Tests of an application with a dependency. The application is a front that stores one item per request in `kv_store`.
+
+use std::{
+    io::{self, BufRead as _, BufReader, Read as _, Write as _},
+    net::{TcpListener, TcpStream, ToSocketAddrs as _},
+    process::Output,
+    time::Duration,
+};
+
+use firedrill::{
+    drill::{Cluster, Request},
+    scenario::ClientKind,
+};
+use serde_json::{Value, json};
+
+use super::roles::{self, ROLE};
+use crate::{
+    common::{Bench, assert_output},
+    runner::block_on,
+};
+
+/// Answers each request with 200 if `store` has acknowledged a new item. Otherwise it prints the item and answers 503.
+pub(super) fn serve(address: &str, store: &str) {
+    let put = |item: usize| -> io::Result<bool> {
+        let (timeout, mut answer) = (Duration::from_millis(300), String::new());
+        let address = store
+            .to_socket_addrs()?
+            .find(|it| it.is_ipv4())
+            .ok_or(io::ErrorKind::NotFound)?;
+        let mut stream = TcpStream::connect_timeout(&address, timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.write_all(format!("PUT /items/{item} HTTP/1.1\r\nconnection: close\r\n\r\n").as_bytes())?;
+        stream.read_to_string(&mut answer)?;
+        Ok(answer.starts_with("HTTP/1.1 2"))
+    };
+    std::thread::scope(|scope| {
+        for (item, stream) in TcpListener::bind(address).unwrap().incoming().flatten().enumerate() {
+            scope.spawn(move || {
+                if BufReader::new(&stream)
+                    .lines()
+                    .map_while(Result::ok)
+                    .any(|line| line.is_empty())
+                {
+                    let is_stored = put(item).unwrap_or(false);
+                    if !is_stored {
+                        roles::print_line(&format!("failed {item}"));
+                    }
+                    let status = if is_stored { 200 } else { 503 };
+                    let response = format!("HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+                    let _ = (&stream).write_all(response.as_bytes());
+                }
+            });
+        }
+    });
+}
+
+fn store_command() -> [String; 5] {
+    [&roles::program(), "--listen", "{listen:client}", "--data", "{dir}/data"].map(str::to_owned)
+}
+
+fn scenario(store: &str, steps: Value) -> Value {
+    json!({
+        "version": 2, "name": "shop", "description": "A front on a store.",
+        "system": {
+            "kind": "command", "nodes": 1, "depends_on": ["db"], "command": [roles::program()],
+            "env": { ROLE: format!("front {{listen:client}} {store}") }, "ready": { "tcp": "client" }, "client": "http",
+        },
+        "systems": { "db": {
+            "kind": "command", "nodes": 2, "command": store_command(), "env": { ROLE: "store" }, "ready": { "http": "/healthz" },
+        } },
+        "load": [{ "request": {}, "rate": "50/s", "retry": { "attempts": 1 } }],
+        "steady_state": { "for": "1s", "require": ["request.success >= 99%", "request.p99 < 250ms"] },
+        "settle": { "stable_for": "1s" },
+        "steps": steps,
+    })
+}
+
+fn run(bench: &Bench, scenario: &Value) -> Output {
+    bench.run(&format!("{scenario:#}"), &["--keep-data"])
+}
+
+fn failed_items(bench: &Bench) -> Vec<String> {
+    let log = bench.read("out/logs/main/n1.log");
+    log.lines()
+        .filter_map(|line| Some(line.split_once("failed ")?.1.to_owned()))
+        .collect()
+}
+
+fn stored_items(bench: &Bench, node: &str) -> String {
+    bench.read(&format!(
+        "out/{}/db/{node}/data/items",
+        firedrill::controller::NODE_DATA
+    ))
+}
+
+pub(super) fn faults_reach_only_the_dependency_that_they_name(isolation: &str) {
+    let steps = json!([
+        { "at": "0s", "kill": "db.n2", "heal_after": "500ms" },
+        { "at": "3s", "partition": { "groups": ["main", "db.n1"] }, "heal_after": "1s" },
+    ]);
+    let (bench, mut scenario) = (Bench::new(), scenario("{db.n1.address:client}", steps));
+    scenario["systems"]["db"]["isolation"] = isolation.into();
+    assert_output(&run(&bench, &scenario), 0, &["recovery from 2-partition: db"]);
+    let result = bench.json("out/run.json");
+    let [unused, cut] = [0, 1].map(|index| result["dependencies"][index]["system_ms"].as_f64().unwrap());
+    assert!(
+        unused == 0.0 && (500.0..2000.0).contains(&cut),
+        "{}",
+        result["dependencies"]
+    );
+    assert!(failed_items(&bench).len() > 20);
+
+    // The front never uses n2, so surviving a cut to it proves nothing.
+    scenario["steps"] = json!([{ "at": "0s", "partition": { "groups": ["main", "db.n2"] }, "heal_after": "500ms" }]);
+    assert_output(&run(&Bench::new(), &scenario), 5, &["had no effect"]);
+}
+
+pub(super) fn request_takes_effect_although_its_reply_is_dropped(isolation: &str) {
+    let fault = json!({ "from": "main", "to": "db", "request": "PUT /items", "limit": 2 });
+    let steps = json!([{ "at": "0s", "drop_reply": fault, "heal_after": "1s" }]);
+    let (bench, mut scenario) = (Bench::new(), scenario("{db.n1.address:client}", steps));
+    scenario["system"]["isolation"] = isolation.into();
+    assert_output(&run(&bench, &scenario), 0, &[]);
+    let (failed, stored) = (failed_items(&bench), stored_items(&bench, "n1"));
+    assert_eq!(failed.len(), 2, "{failed:?}");
+    assert!(
+        failed.iter().all(|item| stored.lines().any(|it| it == item)),
+        "{failed:?}"
+    );
+}
+
+pub(super) fn moved_name_leads_new_connections_to_another_node() {
+    for (host, code) in [("db", 0), ("{db.n1.host}", 5)] {
+        let steps = json!([{ "at": "0s", "move_name": "db.n2" }]);
+        let (bench, mut scenario) = (Bench::new(), scenario(&format!("{host}:7000"), steps));
+        scenario["systems"]["db"]["listens"] = json!({ "client": 7000 });
+        assert_output(&run(&bench, &scenario), code, &[]);
+        let used = ["n1", "n2"].map(|node| !stored_items(&bench, node).is_empty());
+        assert_eq!(used, [true, code == 0], "{host}");
+    }
+}
+
+pub(super) fn worker_that_exits_with_status_0_is_reported_and_may_be_restarted() {
+    for (restart, code, starts) in [("never", 7, 1), ("on_exit", 0, 2)] {
+        let stop = json!({ "on": "worker.n1", "command": ["sh", "-c", "sleep 0.7; touch stop"] });
+        let (bench, mut scenario) = (
+            Bench::new(),
+            scenario("{db.n1.address:client}", json!([{ "at": "0s", "exec": stop }])),
+        );
+        scenario["systems"]["worker"] = json!({
+            "kind": "command", "nodes": 1, "restart": restart,
+            "command": ["sh", "-c", "sleep 0.2; touch up; echo working; until rm stop 2>/dev/null; do sleep 0.05; done"],
+            "ready": if code == 0 { json!({ "log": "working" }) } else { json!({ "command": ["test", "-e", "up"] }) },
+        });
+        assert_output(&run(&bench, &scenario), code, &["n1 of worker"]);
+        assert_eq!(bench.json("out/run.json")["exits"].as_array().unwrap().len(), 1);
+        assert_eq!(bench.read("out/logs/worker/n1.log").matches("working").count(), starts);
+    }
+}
+
+pub(super) fn drill_starts_a_dependency_and_kills_it() {
+    block_on(async {
+        let store = Cluster::command(store_command())
+            .nodes(1)
+            .env(ROLE, "store")
+            .ready_http("/healthz");
+        let front = Cluster::command([roles::program()])
+            .nodes(1)
+            .env(ROLE, "front {listen:client} {db.address:client}");
+        let front = front
+            .ready_tcp("client")
+            .client(ClientKind::Http)
+            .hold(Duration::from_secs(1));
+        let cluster = front.depends_on("db", store).name("shop").start().await.unwrap();
+        assert_eq!(Vec::from_iter(cluster.nodes()), ["n1", "n1.db"]);
+        let load = cluster.load(Request::per_second(50)).start().await.unwrap();
+        load.steady(Duration::from_secs(1)).await.unwrap();
+        let fault = cluster.kill("db.n1".parse().unwrap()).await.unwrap();
+        assert!(
+            TcpStream::connect(cluster.addresses("n1.db")[0])
+                .and_then(|mut it| it.read(&mut [0]))
+                .unwrap_or(0)
+                == 0
+        );
+        fault.heal().await.unwrap();
+        load.finish().await.unwrap();
+    });
+}
