@@ -72,7 +72,8 @@ pub type DnsHits = BTreeMap<String, u64>;
 #[derive(Debug)]
 struct SystemName {
     node: String,
-    lookups: u64,
+    /// Whether a fault has moved the name, and nothing has looked it up since.
+    is_move_unseen: bool,
 }
 
 /// The name server of one network.
@@ -100,14 +101,23 @@ impl NameServer {
         self.nodes.get_or_init(|| nodes.to_vec());
     }
 
-    /// Makes the name of `system` lead to `node`. Returns the node that the name led to before, if any, and how often it has
-    /// been looked up.
-    pub fn point(&self, system: &str, node: &str) -> Option<(String, u64)> {
+    /// Makes the name of `system` lead to `node`.
+    pub fn point(&self, system: &str, node: &str) {
+        let (node, is_move_unseen) = (node.to_owned(), false);
+        lock(&self.systems).insert(system.to_owned(), SystemName { node, is_move_unseen });
+    }
+
+    /// Moves the name of `system` to `node` as a fault. Returns the node that it led to, or `None` if there is no such name.
+    pub fn move_name(&self, system: &str, node: &str) -> Option<String> {
         let mut systems = lock(&self.systems);
-        let before = systems.remove(system).map(|it| (it.node, it.lookups));
-        let (node, lookups) = (node.to_owned(), before.as_ref().map_or(0, |it| it.1));
-        systems.insert(system.to_owned(), SystemName { node, lookups });
-        before
+        let name = systems.get_mut(system)?;
+        name.is_move_unseen |= name.node != node;
+        Some(std::mem::replace(&mut name.node, node.to_owned()))
+    }
+
+    /// Returns whether the name of `system` has been moved, and nothing has looked it up since.
+    pub fn is_move_unseen(&self, system: &str) -> bool {
+        lock(&self.systems).get(system).is_some_and(|it| it.is_move_unseen)
     }
 
     fn nodes(&self) -> &[String] {
@@ -119,7 +129,7 @@ impl NameServer {
         names::find(self.nodes(), asker, name).or_else(|| {
             let mut systems = lock(&self.systems);
             let system = systems.get_mut(name)?;
-            system.lookups += 1;
+            system.is_move_unseen = false;
             names::find(self.nodes(), asker, &system.node)
         })
     }

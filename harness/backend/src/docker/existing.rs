@@ -405,7 +405,8 @@ impl ExistingContainers for ExistingBackend {
         use_existing: &[String],
         start_timeout: Duration,
     ) -> Result<(), BackendError> {
-        let project = Project::up(&self.config, file, nodes, use_existing, start_timeout).await?;
+        let services = Vec::from_iter(nodes.iter().map(|node| self.config.locate(node).1));
+        let project = Project::up(&self.config, file, &services, use_existing, start_timeout).await?;
         *self.project.lock().await = Some(project);
         Ok(())
     }

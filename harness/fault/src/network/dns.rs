@@ -15,7 +15,7 @@ pub struct Dns {
     /// `empty`.
     pub answer: DnsAnswer,
     /// Whose lookups are affected: those of other nodes (`peer`, the default), of clients (`client`), or `all`. The systems
-    /// that depend on this one are among its clients.
+    /// that depend on this one are among its clients, unless `names` names the system, as in `names: db`.
     #[serde(default)]
     pub plane: Plane,
 }
@@ -57,8 +57,8 @@ impl Injector for Dns {
         }
         let evidence = fault.nodes().seen_now(format!("set for {}", names.join(", ")));
         let own = fault.backend().network()?.is_shared().then(|| fault.system().name());
-        // If the step names another system, its own system is the one whose lookups matter.
-        let is_own = names.iter().all(|name| target::split_qualified(name).is_none());
+        // Whoever writes `names: db` means the lookups of the other systems too.
+        let is_own = !matches!(self.names, Target::System(_));
         let qualify = |name: String| own.map(|own| target::qualified(&name, own)).unwrap_or(name);
         server.add(
             fault.id(),

@@ -15,7 +15,7 @@ impl FaultKind for MoveName {
         name: "move_name",
         group: FaultGroup::Discovery,
         summary: "makes the host name of a system resolve to another of its nodes",
-        evidence: "the name server counts the lookups of the name; none so far makes the run inconclusive",
+        evidence: "the name server answers with the new node; no lookup after the move makes the run inconclusive",
         example: "move_name: { node: n2 }",
         needs: &[Capability::DNS, Capability::PACKETS],
         heals: false,
@@ -47,19 +47,18 @@ impl Injector for MoveName {
     async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
         let name = fault.system().name();
         let node = target::qualified(&fault.targets()[0], name);
-        let evidence = match fault.backend().name_server()?.point(name, &node) {
+        let names = fault.backend().name_server()?;
+        if names.is_move_unseen(name) {
+            fault.record_inconclusive(&format!(
+                "follows a move that had no effect: nothing looked up `{name}` in between"
+            ));
+        }
+        let evidence = match names.move_name(name, &node) {
             None => return Ok(Injected::Rejected(format!("no other system can look up `{name}`"))),
-            Some((before, _)) if before == node => {
+            Some(before) if before == node => {
                 return Ok(Injected::Rejected(format!("`{name}` leads to {node} already")));
             }
-            Some((before, lookups)) => {
-                if lookups == 0 {
-                    fault.record_inconclusive(&format!(
-                        "may have no effect: nothing has looked up `{name}`; use it as the host name"
-                    ));
-                }
-                format!("`{name}` leads to {node} instead of {before}, after {lookups} lookups")
-            }
+            Some(before) => format!("`{name}` leads to {node} instead of {before}"),
         };
         Ok(Injected::once(fault.nodes().seen_now(evidence)))
     }

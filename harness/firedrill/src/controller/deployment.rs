@@ -8,7 +8,8 @@ use std::{
 
 use firedrill_backend as backend;
 use firedrill_backend::{
-    Backend, BackendConfig, Capability, Direction, LinkRule, START_TIMEOUT, SharedBackend, Supervised, journal::Journal,
+    Backend, BackendConfig, Capability, Direction, ExecSpec, LinkRule, Ready, START_TIMEOUT, SharedBackend, Supervised,
+    journal::Journal,
 };
 use firedrill_core::{
     base::{RngStreams, RunClock, boxed},
@@ -325,8 +326,30 @@ impl Deployment {
         let is_supervised = self.spec.command().is_some_and(|it| it.restarts_after().is_some());
         let (members, running) = (self.system.current_topology().nodes, self.backend.running());
         let down = members.iter().filter(|it| is_supervised && !running.contains(&it.name));
-        down.map(|it| format!("{} of {} is restarting", it.name, self.name))
+        down.map(|it| format!("{} of {} has exited and is not ready again", it.name, self.name))
             .collect()
+    }
+
+    /// Describes each node that is restarting, or whose readiness command fails. No load would show that of a worker.
+    pub(super) async fn unready(&self) -> Result<Vec<String>, Halt> {
+        let mut unready = self.restarting();
+        let has_command = self.spec.command().is_some_and(|it| !it.ready_command().is_empty());
+        for node in self.backend.running().iter().filter(|_| has_command) {
+            if let Ready::Command(process) = self.system.node_spec(node)?.ready {
+                let (name, process, timeout) = ("ready", *process, READY_AGAIN_TIMEOUT);
+                let result = self
+                    .backend
+                    .commands()?
+                    .exec(&ExecSpec { name, process, timeout })
+                    .await;
+                unready.extend(
+                    result
+                        .err()
+                        .map(|error| format!("{node} of {} is not ready: {error}", self.name)),
+                );
+            }
+        }
+        Ok(unready)
     }
 
     async fn start_together(&mut self, names: Vec<String>) -> Result<(), Halt> {
@@ -463,6 +486,8 @@ fn start_failed(error: backend::BackendError) -> Halt {
     }
 }
 
+/// How long the nodes get to show that they are still ready after the load.
+pub(super) const READY_AGAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for pending starts after the backend is closed.
 const PENDING_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of entries by which a replica may lag and still count as caught up.

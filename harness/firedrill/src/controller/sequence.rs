@@ -13,7 +13,13 @@ use firedrill_core::{
 use firedrill_workload::{WorkloadError, steady};
 use futures_util::future::join_all;
 
-use super::{analysis::RecoveryQuery, deployment::Deployment, error::Halt, run::Run, steps::StepRunner};
+use super::{
+    analysis::RecoveryQuery,
+    deployment::{Deployment, READY_AGAIN_TIMEOUT},
+    error::Halt,
+    run::{Run, TICK},
+    steps::StepRunner,
+};
 use crate::plan;
 
 /// The drain is awaited in slices of this length, so that progress can be published in between.
@@ -66,11 +72,42 @@ impl Run {
 
     /// Runs the phases that gather the final evidence: fence and read back.
     pub(super) async fn verify(&mut self) -> Result<(), Halt> {
+        self.check_nodes_and_names().await?;
+
         self.enter(Phase::Fence);
         self.fence().await?;
 
         self.enter(Phase::ReadBack);
         self.read_back().await
+    }
+
+    /// Makes the run inconclusive if a node is not ready at the end, or a moved name was never looked up.
+    async fn check_nodes_and_names(&mut self) -> Result<(), Halt> {
+        let deadline = self.clock.now().plus(READY_AGAIN_TIMEOUT);
+        for index in 0..self.deployments.len() {
+            let unready = loop {
+                let unready = self.channels.unless_stopped(self.deployments[index].unready()).await?;
+                if unready.is_empty() || self.clock.now() >= deadline {
+                    break unready;
+                }
+                self.clock.sleep(TICK).await;
+            };
+            for text in unready {
+                self.note(
+                    HarnessKind::TimedOut,
+                    format!("at the end of the run, {text}; see its log"),
+                );
+            }
+            let Deployment { name, backend, .. } = &self.deployments[index];
+            if backend.name_server().is_ok_and(|it| it.is_move_unseen(name)) {
+                let text = format!(
+                    "`move_name` had no effect: nothing looked up `{name}` afterwards; use it as the host name, and combine the \
+                     move with a fault that breaks connections"
+                );
+                self.note(HarnessKind::NotTriggered, text);
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn start_systems(&mut self) -> Result<(), Halt> {

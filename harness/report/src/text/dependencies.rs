@@ -9,8 +9,7 @@ use firedrill_analysis::{
 pub(crate) fn cells(recovery: &DependencyRecovery) -> [String; 3] {
     let text = |time: Measurement| match time {
         Measurement::None => "no outage".to_owned(),
-        Measurement::Value { value, .. } => format!("{:.2} s", value / 1e3),
-        other => other.human(),
+        other => other.with_bound(),
     };
     let sign = match recovery.measured_by {
         RecoverySign::Clients => "by its own load",

@@ -31,7 +31,7 @@ use super::{ClientNode, ClientOptions, balancer, connect_error::not_connected, h
 
 /// Stands for a number that differs in each message.
 const ID: &str = "{id}";
-/// Identifiers have a fixed length, so that none is part of another.
+/// Identifiers are long, so that another number in a message is unlikely to equal one.
 const FIRST_ID: u64 = 100_000_000_000;
 /// Maximum messages that wait to be written to one connection.
 const QUEUE_MAX: usize = 1024;
@@ -123,10 +123,7 @@ impl Connection {
 /// Gives `message` to each request whose identifier it contains. Others, such as the broadcasts of a chat, are ignored.
 fn deliver(waiting: &Waiting, message: &[u8]) {
     let mut waiting = lock(waiting);
-    for digits in message
-        .split(|byte| !byte.is_ascii_digit())
-        .flat_map(|run| run.windows(12))
-    {
+    for digits in message.split(|byte| !byte.is_ascii_digit()) {
         let id = std::str::from_utf8(digits).ok().and_then(|it| it.parse().ok());
         if let Some(reply) = id.and_then(|id: u64| waiting.as_mut()?.remove(&id)) {
             let _ = reply.send(message.to_vec());
@@ -324,7 +321,7 @@ mod tests {
 
     #[tokio::test]
     async fn other_messages_and_wrong_replies_are_no_success() {
-        let (closing, accepted) = client(|_| vec!["ok".to_owned(), "bye".to_owned()]).await;
+        let (closing, accepted) = client(|text| vec![format!("ok {text}77"), "bye".to_owned()]).await;
         for _ in 0..2 {
             assert_eq!(closing.exchange(0).await.unwrap_err().reason, "connection lost");
         }

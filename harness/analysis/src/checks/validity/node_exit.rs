@@ -2,7 +2,7 @@
 //! An exit before the steady state is a failed start, which makes the run inconclusive.
 //!
 //! A system that restarts its nodes may lose one during a fault or after it, if the node has stayed up before the load ends. The run
-//! then has a warning.
+//! then has a warning. Repeated exits after the fault has ended may be a crash loop, and make the run inconclusive.
 
 use firedrill_core::history::{FaultWindow, Phase, ProcessChange, ProcessEvent};
 
@@ -89,6 +89,23 @@ fn is_expected(history: &History, exit: &ProcessEvent) -> bool {
     exit.at >= history.tear_down() || fault_allows_exit(history, exit) || was_removed(history, exit)
 }
 
+/// Returns whether the node has exited before since the latest fault began, and all faults ended more than `stable_for` ago.
+fn is_repeated_after_heal(history: &History, system: &SystemView, exits: &[ProcessEvent], exit: &ProcessEvent) -> bool {
+    let begun = || {
+        history
+            .faults_affecting(system)
+            .filter(|it| it.effective.is_some_and(|at| at <= exit.at))
+    };
+    let Some(latest) = begun().filter_map(|it| it.effective).max() else {
+        return false;
+    };
+    let are_over = begun().all(|it| it.ended().is_some_and(|at| at.plus(history.stable_for()) < exit.at));
+    are_over
+        && exits
+            .iter()
+            .any(|it| it.node == exit.node && (latest..exit.at).contains(&it.at))
+}
+
 /// Judges the exits of a system that restarts its nodes.
 fn check_restarts(history: &History, system: &SystemView, exits: &[ProcessEvent], tally: &mut CheckAccumulator) {
     let first_fault = history.faults_affecting(system).filter_map(|it| it.effective).min();
@@ -105,6 +122,16 @@ fn check_restarts(history: &History, system: &SystemView, exits: &[ProcessEvent]
             .filter(|it| it.node == exit.node && it.at > exit.at);
         let is_back = later
             .any(|it| it.change == ProcessChange::Started && it.at.plus(history.stable_for()) <= history.load_end());
+        if has_cause && is_back && is_repeated_after_heal(history, system, exits, exit) {
+            tally.inconclusive(|| {
+                format!(
+                    "{}{} exited again at {} ({how}), with no fault active; it may be in a crash loop, or else raise `settle.stable_for`",
+                    exit.node,
+                    of_system(history, exit),
+                    describe::timestamp(exit.at)
+                )
+            });
+        }
         match has_cause && is_back {
             true => restarted.push(format!(
                 "{}{} at {} ({how})",

@@ -1,5 +1,7 @@
 //! Compares the recovery of each system with that of the system that it depends on.
 
+use std::collections::BTreeMap;
+
 use firedrill_core::{
     base::{Nanos, millis},
     history::{FaultWindow, Observed},
@@ -31,6 +33,8 @@ pub struct DependencyRecovery {
     pub system_ms: Measurement,
     /// How much longer the system took than its dependency. It is 0 if the system was back first.
     pub added_ms: Measurement,
+    /// The smallest and the largest value that each of these times may have.
+    pub intervals_ms: BTreeMap<String, [f64; 2]>,
 }
 
 /// What shows that a dependency is usable again. The first that applies is used.
@@ -75,6 +79,13 @@ pub(super) fn recoveries(history: &History, rows: &[Row]) -> Vec<DependencyRecov
                 let (measured_by, dependency_ms) = (by_clients.map(|it| (RecoverySign::Clients, it)))
                     .or_else(by_leader)
                     .unwrap_or((RecoverySign::Heal, by_heal));
+                let added_ms = added(system_ms, dependency_ms);
+                let times = [
+                    ("dependency_ms", dependency_ms),
+                    ("system_ms", system_ms),
+                    ("added_ms", added_ms),
+                ];
+                let interval = |(name, time): (&str, Measurement)| Some((name.to_owned(), [time.low()?, time.high()?]));
                 all.push(DependencyRecovery {
                     fault: fault.id.clone(),
                     system: system.name.clone(),
@@ -82,7 +93,8 @@ pub(super) fn recoveries(history: &History, rows: &[Row]) -> Vec<DependencyRecov
                     measured_by,
                     dependency_ms,
                     system_ms,
-                    added_ms: added(system_ms, dependency_ms),
+                    added_ms,
+                    intervals_ms: times.into_iter().filter_map(interval).collect(),
                 });
             }
         }
@@ -116,7 +128,7 @@ fn new_leader(history: &History, system: &SystemView, fault: &FaultWindow, effec
                 .map(|it| (it.group.clone(), it.term)),
         )
     };
-    let mut terms = std::collections::BTreeMap::from_iter(before.iter().flat_map(leaders));
+    let mut terms = BTreeMap::from_iter(before.iter().flat_map(leaders));
     let mut last = None;
     for sample in after.iter().take_while(|it| it.at < next.unwrap_or(history.load_end())) {
         for (group, term) in leaders(sample) {

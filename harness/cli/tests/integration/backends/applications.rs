@@ -158,6 +158,28 @@ pub(super) fn worker_that_exits_with_status_0_is_reported_and_may_be_restarted()
     }
 }
 
+pub(super) fn worker_that_does_not_work_again_never_passes() {
+    let until_stop = "touch up; until rm stop 2>/dev/null; do sleep 0.05; done; rm up";
+    for (script, reason) in [
+        (format!("{until_stop}; sleep 100"), "n1 of worker is not ready"),
+        (format!("mkdir once || sleep 100; {until_stop}"), "is not ready again"),
+        (
+            format!("mkdir once || {{{{ mkdir twice && touch up && sleep 2 && exit; }}}}; {until_stop}"),
+            "exited again",
+        ),
+    ] {
+        let stop = json!({ "on": "worker.n1", "command": ["sh", "-c", "sleep 0.7; touch stop"] });
+        let steps = json!([{ "at": "0s", "exec": stop }]);
+        let (bench, mut scenario) = (Bench::new(), scenario("{db.n1.address:client}", steps));
+        scenario["settle"] = json!({ "stable_for": "1500ms", "timeout": "6s" });
+        scenario["systems"]["worker"] = json!({
+            "kind": "command", "nodes": 1, "restart": "on_exit", "restart_delay": "400ms",
+            "command": ["sh", "-c", script], "ready": { "command": ["test", "-e", "up"] },
+        });
+        assert_output(&run(&bench, &scenario), 5, &[reason]);
+    }
+}
+
 pub(super) fn drill_starts_a_dependency_and_kills_it() {
     block_on(async {
         let store = Cluster::command(store_command())

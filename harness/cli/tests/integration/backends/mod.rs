@@ -207,6 +207,7 @@ pub(crate) fn tests() -> Vec<Test> {
     add!([Namespaces], applications: moved_name_leads_new_connections_to_another_node);
     add!([], applications:
         worker_that_exits_with_status_0_is_reported_and_may_be_restarted,
+        worker_that_does_not_work_again_never_passes,
         drill_starts_a_dependency_and_kills_it);
     add!([Namespaces], missed_faults: namespaces_cut_connections_to_learnt_addresses);
     add!([Namespaces], missed_faults("namespaces"): idle_partition_is_inconclusive);
