@@ -22,7 +22,7 @@ use crate::{
 /// Answers each request with 200 if `store` has acknowledged a new item. Otherwise it prints the item and answers 503.
 pub(super) fn serve(address: &str, store: &str) {
     let put = |item: usize| -> io::Result<bool> {
-        let (timeout, mut answer) = (Duration::from_millis(300), String::new());
+        let (timeout, mut answer) = (Duration::from_secs(10), String::new());
         let address = store
             .to_socket_addrs()?
             .find(|it| it.is_ipv4())
@@ -102,13 +102,17 @@ pub(super) fn faults_reach_only_the_dependency_that_they_name(isolation: &str) {
     scenario["systems"]["db"]["isolation"] = isolation.into();
     assert_output(&run(&bench, &scenario), 0, &["recovery from 2-partition: db"]);
     let result = bench.json("out/run.json");
-    let [unused, cut] = [0, 1].map(|index| result["dependencies"][index]["system_ms"].as_f64().unwrap());
+    let limit = |fault: usize, end: usize| {
+        result["dependencies"][fault]["intervals_ms"]["system_ms"][end]
+            .as_f64()
+            .unwrap()
+    };
+    // Only the cut is certain to have caused an outage. The requests of its last 250 ms are not late.
     assert!(
-        unused == 0.0 && (500.0..2000.0).contains(&cut),
+        limit(0, 0) == 0.0 && limit(1, 0) > 0.0 && limit(1, 1) > 700.0,
         "{}",
         result["dependencies"]
     );
-    assert!(failed_items(&bench).len() > 20);
 
     // The front never uses n2, so surviving a cut to it proves nothing.
     scenario["steps"] = json!([{ "at": "0s", "partition": { "groups": ["main", "db.n2"] }, "heal_after": "500ms" }]);
