@@ -134,7 +134,7 @@ const INVALID_CASES: &[InvalidCase] = &[
         &["version 1 is not supported"],
     ),
     ("name: leader", "name: Leader", (2, 7), &["lower-case"]),
-    ("nodes: 3", "nodes: 99", (5, 35), &["99 nodes", "1 to 15"]),
+    ("nodes: 3", "nodes: 99", (5, 35), &["99 nodes", "up to 15"]),
     ("nodes: 3", "node: 3", (5, 28), &["`node`", "did you mean `nodes`?"]),
     (
         "shards: 4",
@@ -243,8 +243,8 @@ const INVALID_CASES: &[InvalidCase] = &[
     (
         "shards: 4 }",
         "spares: 13 }",
-        (5, 64),
-        &["`spares: 13` is out of range for 3 nodes", "1 to 12"],
+        (5, 35),
+        &["16 nodes and spares are too many", "up to 15"],
     ),
     (
         TRANSFER,

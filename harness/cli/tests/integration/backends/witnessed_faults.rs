@@ -54,7 +54,7 @@ pub(super) fn refused_damage_is_repaired_and_unread_damage_is_inconclusive() {
 }
 
 pub(super) fn lookups_get_each_wrong_answer_until_the_heal() {
-    let look_up = "while sleep 0.1; do RES_OPTIONS='timeout:1 attempts:1' getent hosts n2 || echo failed; done &";
+    let look_up = "while sleep 0.1; do RES_OPTIONS='timeout:1 attempts:1' getent ahostsv4 n2 || echo failed; done &";
     let steps = ["withdrawn", "stale", "none"].map(|answer| {
         let when = json!({ "event": "healed", "delay": "1s", "timeout": "30s" });
         json!({ "when": when, "dns": { "names": { "node": "n2" }, "answer": answer }, "heal_after": "2500ms" })
