@@ -57,7 +57,7 @@ impl Injector for Dns {
         }
         let evidence = fault.nodes().seen_now(format!("set for {}", names.join(", ")));
         let own = fault.backend().network()?.is_shared().then(|| fault.system().name());
-        // Whoever writes `names: db` means the lookups of the other systems too.
+        // If the target names a system, as in `names: db`, the fault also affects lookups by other systems.
         let is_own = !matches!(self.names, Target::System(_));
         let qualify = |name: String| own.map(|own| target::qualified(&name, own)).unwrap_or(name);
         server.add(
