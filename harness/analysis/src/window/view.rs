@@ -174,6 +174,15 @@ impl History {
         faults.filter(move |it| it.system == system.name || system.affected_by.contains(&it.system))
     }
 
+    /// Returns the faults of one system, and those of the systems that it is declared to depend on.
+    pub(crate) fn own_and_dependency_faults<'a>(
+        &'a self,
+        system: &'a SystemView,
+    ) -> impl Iterator<Item = &'a FaultWindow> {
+        let faults = self.faults.iter();
+        faults.filter(move |it| it.system == system.name || system.depends_on.contains(&it.system))
+    }
+
     /// Returns whether a result needed events that were forgotten, so that the history must be read again.
     pub(crate) fn has_missed_events(&self) -> bool {
         self.systems.values().any(|it| it.missed.is_set())

@@ -1,8 +1,8 @@
 //! Checks that no process of the system exited unless the run stopped it, removed it or applied a fault that allows it.
 //! An exit before the steady state is a failed start, which makes the run inconclusive.
 //!
-//! A system that restarts its nodes may lose one during a fault or after it, if the node has stayed up before the load ends. The run
-//! then has a warning. Repeated exits after the fault has ended may be a crash loop, and make the run inconclusive.
+//! A system that restarts its nodes may lose one during or after a fault on that system or on one of its dependencies, if the node has
+//! stayed up before the load ends. The run then has a warning. Repeated exits after the fault has ended may be a crash loop, and make the run inconclusive.
 
 use firedrill_core::history::{FaultWindow, Phase, ProcessChange, ProcessEvent};
 
@@ -93,7 +93,7 @@ fn is_expected(history: &History, exit: &ProcessEvent) -> bool {
 fn is_repeated_after_heal(history: &History, system: &SystemView, exits: &[ProcessEvent], exit: &ProcessEvent) -> bool {
     let begun = || {
         history
-            .faults_affecting(system)
+            .own_and_dependency_faults(system)
             .filter(|it| it.effective.is_some_and(|at| at <= exit.at))
     };
     let Some(latest) = begun().filter_map(|it| it.effective).max() else {
@@ -108,7 +108,10 @@ fn is_repeated_after_heal(history: &History, system: &SystemView, exits: &[Proce
 
 /// Judges the exits of a system that restarts its nodes.
 fn check_restarts(history: &History, system: &SystemView, exits: &[ProcessEvent], tally: &mut CheckAccumulator) {
-    let first_fault = history.faults_affecting(system).filter_map(|it| it.effective).min();
+    let first_fault = history
+        .own_and_dependency_faults(system)
+        .filter_map(|it| it.effective)
+        .min();
     let steady = history.phases.start(Phase::Steady);
     let mut restarted = Vec::new();
     for exit in exits.iter().filter(|it| !is_expected(history, it)) {
@@ -122,23 +125,18 @@ fn check_restarts(history: &History, system: &SystemView, exits: &[ProcessEvent]
             .filter(|it| it.node == exit.node && it.at > exit.at);
         let is_back = later
             .any(|it| it.change == ProcessChange::Started && it.at.plus(history.stable_for()) <= history.load_end());
+        let (node, at) = (&exit.node, describe::timestamp(exit.at));
+        let described = format!("{node}{} at {at} ({how})", of_system(history, exit));
         if has_cause && is_back && is_repeated_after_heal(history, system, exits, exit) {
             tally.inconclusive(|| {
-                format!(
-                    "{}{} exited again at {} ({how}), with no fault active; it may be in a crash loop, or else raise `settle.stable_for`",
-                    exit.node,
-                    of_system(history, exit),
-                    describe::timestamp(exit.at)
-                )
+                format!("{described} exited again, with no fault active; it may be in a crash loop, or else raise `settle.stable_for`")
             });
         }
         match has_cause && is_back {
-            true => restarted.push(format!(
-                "{}{} at {} ({how})",
-                exit.node,
-                of_system(history, exit),
-                describe::timestamp(exit.at)
-            )),
+            true => restarted.push(described),
+            false if has_cause && steady.is_some_and(|at| at <= exit.at) => tally.violated(exit.at, || {
+                format!("{described} exited, and did not stay up for `settle.stable_for` before the load ended")
+            }),
             false => check_exit(history, exit, tally),
         }
     }
@@ -169,10 +167,11 @@ mod tests {
     use firedrill_core::{
         base::Nanos,
         history::{
-            Event,
+            Event, Header,
             fixture::script,
             synthetic::{Effect, OutageSpec, Script},
         },
+        plan::RecordedSystem,
     };
 
     use super::*;
@@ -185,6 +184,11 @@ mod tests {
 
     /// With `restart_ms`, the system restarts its nodes, and does so for this one after that time.
     fn verdict_with_restart(may_exit: bool, node: &str, ms: u64, restart_ms: Option<u64>) -> Verdict {
+        let (header, events) = run(may_exit, node, ms, restart_ms);
+        crate::checks::evaluate(header, events, &[&NodeExit])[0].verdict
+    }
+
+    fn run(may_exit: bool, node: &str, ms: u64, restart_ms: Option<u64>) -> (Header, Vec<Event>) {
         let script = Script {
             outages: vec![OutageSpec::ms(6000, 8000, Effect::Slow(1.0))],
             ..script()
@@ -216,7 +220,23 @@ mod tests {
                 change: ProcessChange::Started,
             })
         }));
-        crate::checks::evaluate(header, events, &[&NodeExit])[0].verdict
+        (header, events)
+    }
+
+    #[test]
+    fn fault_on_another_system_excuses_an_exit_only_if_that_system_is_a_dependency() {
+        for (depends_on, expected) in [(vec!["db".to_owned()], Verdict::Pass), (Vec::new(), Verdict::Fail)] {
+            let (mut header, mut events) = run(false, "n2", 7000, Some(1000));
+            header.plan.systems[0].depends_on = depends_on;
+            header.plan.systems.push(RecordedSystem::new("db", "command"));
+            for event in &mut events {
+                if let Event::Fault(fault) = event {
+                    fault.system = "db".to_owned();
+                }
+            }
+            let findings = crate::checks::evaluate(header, events, &[&NodeExit]);
+            assert_eq!(findings[0].verdict, expected);
+        }
     }
 
     #[test]

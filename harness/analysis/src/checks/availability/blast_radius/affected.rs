@@ -143,8 +143,7 @@ pub(super) fn affected<'a>(
 ) -> Affected<'a> {
     let (mut affected, mut node_faults, mut client_faults) = (Affected::default(), Vec::new(), Vec::new());
     let is_active = |it: &&FaultWindow| requested_at(it) < period.end && it.ended().unwrap_or(NEVER) >= period.start;
-    let is_relevant = |it: &&FaultWindow| it.system == system.name || system.depends_on.contains(&it.system);
-    let faults = history.faults.iter().filter(is_relevant).filter(is_active);
+    let faults = history.own_and_dependency_faults(system).filter(is_active);
     for fault in faults.filter(|fault| fault.outcome != FaultOutcome::Skipped) {
         let (at, mut shards) = (requested_at(fault), fault.shards.clone());
         // Which clients need which part of a dependency is unknown.

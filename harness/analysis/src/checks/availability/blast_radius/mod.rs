@@ -91,7 +91,7 @@ impl BlastRadius {
         for (traffic, excess) in excesses {
             let text = describe_excess(history, traffic, &excess);
             match excess.may_be_random {
-                false => tally.violated(excess.first.at, || text),
+                false => tally.violated(excess.first.at, || text + &dependency_hint(history, system)),
                 true => tally.inconclusive(|| {
                     format!("{text}; a constant rate of random loss could explain that, so lengthen `steady_state.for` or raise the tolerance")
                 }),
@@ -165,6 +165,18 @@ fn judge<'a>(run: CheckedSystem<'a>, episodes: &[Affected<'a>]) -> (u64, Vec<(Op
         }
     }
     (judged, excesses)
+}
+
+/// Returns a remedy if a fault hit another system, on which `system` may depend without saying so.
+fn dependency_hint(history: &History, system: &SystemView) -> String {
+    let is_foreign = |it: &&FaultWindow| it.system != system.name && !system.depends_on.contains(&it.system);
+    let fault = history.faults_affecting(system).find(is_foreign);
+    fault.map_or_else(String::new, |it| {
+        format!(
+            "; if `{}` uses `{}`, add that system to its `depends_on`",
+            system.name, it.system
+        )
+    })
 }
 
 fn describe_excess(history: &History, traffic: Option<Traffic<'_>>, excess: &Excess) -> String {
