@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use firedrill::scenario::{FaultModel, LoadedScenario, Scenario, WhenEvent};
-use firedrill_backend::Capability;
+use firedrill_backend::{Capability, Plane};
 use firedrill_core::{base::RngStreams, target::Target};
 use firedrill_fault::{Impact, RegisteredFault, Variant};
 use rand::{Rng, RngExt as _, seq::IndexedRandom as _};
@@ -17,6 +17,16 @@ use super::schedule::{Schedule, duration, millis};
 
 /// The timeout of the longest migration among the variants.
 const MIGRATION_MS: u64 = 300_000;
+
+/// How long the links of a [`LinkSet`] are watched for traffic.
+const TRAFFIC_PROBE_MS: u64 = 3000;
+
+/// The links among the nodes of one system, or those from one system to its dependency.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LinkSet {
+    pub(super) from: String,
+    pub(super) to: String,
+}
 
 /// A variant of a fault with its target.
 #[derive(Clone)]
@@ -31,6 +41,8 @@ struct Choice {
     model: FaultModel,
     /// The step without its times.
     step: Value,
+    /// The links that it acts on, unless they certainly carry traffic.
+    doubtful_links: Option<LinkSet>,
 }
 
 impl Choice {
@@ -133,21 +145,27 @@ impl Generator {
                     if scenario.systems.is_some() {
                         step["system"] = name.into();
                     }
-                    let choice = Choice {
+                    let mut choice = Choice {
                         kind,
                         variant,
                         target,
                         nodes,
                         model: model.clone(),
                         step: step.clone(),
+                        doubtful_links: None,
                     };
                     step["at"] = duration(0);
-                    let has_links = |plan: firedrill::plan::Plan| {
-                        nodes > 1 || dependency.is_some() || !plan.steps[0].fault.needs().contains(&Capability::LINKS)
+                    let is_allowed = generator.allows(&[], &[&choice]);
+                    let Some(Ok(plan)) = is_allowed.then(|| base.with_steps(vec![step]).plan(backend)) else {
+                        continue;
                     };
-                    if generator.allows(&[], &[&choice])
-                        && base.with_steps(vec![step]).plan(backend).is_ok_and(has_links)
-                    {
+                    let fault = &plan.steps[0].fault;
+                    // Nodes that elect a leader talk to each other.
+                    if fault.plane() == Some(Plane::Peer) && (dependency.is_some() || !with_leader.contains(name)) {
+                        let (from, to) = (name.to_owned(), dependency.map_or(name, String::as_str).to_owned());
+                        choice.doubtful_links = Some(LinkSet { from, to });
+                    }
+                    if nodes > 1 || dependency.is_some() || !fault.needs().contains(&Capability::LINKS) {
                         generator.choices.push(choice);
                     }
                 }
@@ -163,6 +181,25 @@ impl Generator {
 
     pub(super) fn kinds(&self) -> BTreeSet<&'static str> {
         self.choices.iter().map(|it| it.kind.name).collect()
+    }
+
+    /// Returns the links that may carry no traffic, such as those between the nodes of a stateless service.
+    pub(super) fn doubtful_links(&self) -> BTreeSet<LinkSet> {
+        self.choices.iter().filter_map(|it| it.doubtful_links.clone()).collect()
+    }
+
+    /// Returns a harmless schedule, which misses the traffic if any of `links` carries none.
+    pub(super) fn traffic_probe<'a>(&self, links: impl IntoIterator<Item = &'a LinkSet>) -> Schedule {
+        let step = |LinkSet { from, to }: &LinkSet| {
+            let delay = json!({ "from": "all", "to": if from == to { "all" } else { to }, "delay": "1ms" });
+            json!({ "at": duration(0), "system": from, "delay": delay, "heal_after": duration(TRAFFIC_PROBE_MS) })
+        };
+        self.base.with_steps(links.into_iter().map(step).collect())
+    }
+
+    /// Stops drawing faults on `links`. Call it before the first draw.
+    pub(super) fn leave_out(&mut self, links: &LinkSet) {
+        self.choices.retain(|it| it.doubtful_links.as_ref() != Some(links));
     }
 
     /// Returns whether the fault model allows `round` after the `earlier` rounds.

@@ -101,6 +101,7 @@ impl<R: Runner> Search<'_, R> {
             return self.investigate(failure.clone(), empty, control).await;
         }
         let mut generator = Generator::new(base, self.backend, &control.with_leader).or_exit(Exit::Capability)?;
+        self.leave_out_idle_links(&mut generator).await?;
         self.findings.kinds = Vec::from_iter(generator.kinds());
         note(&format!("drawing from {}", self.findings.kinds.join(", ")));
         let runs = limits
@@ -136,6 +137,34 @@ impl<R: Runner> Search<'_, R> {
                     break;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// A fault on links without traffic would have no verdict, so the search does not draw it.
+    async fn leave_out_idle_links(&mut self, generator: &mut Generator) -> Ended<()> {
+        const PURPOSE: &str = "looking for traffic";
+        let all = generator.doubtful_links();
+        let probe = generator.traffic_probe(&all);
+        if all.is_empty() || probe.plan(self.backend).is_err() || !self.run(&probe, PURPOSE).await?.missed_traffic {
+            return Ok(());
+        }
+        for links in &all {
+            if all.len() == 1
+                || self
+                    .run(&generator.traffic_probe([links]), PURPOSE)
+                    .await?
+                    .missed_traffic
+            {
+                let (from, to) = (&links.from, &links.to);
+                note(&format!(
+                    "the nodes of `{from}` send nothing to the nodes of `{to}`, so no fault is drawn on those links"
+                ));
+                generator.leave_out(links);
+            }
+        }
+        if generator.kinds().is_empty() {
+            return fail(Exit::Capability, "no fault fits this system and its `fault_model`");
         }
         Ok(())
     }

@@ -142,7 +142,7 @@ impl Summary {
             self.passed, self.failed
         );
         if !self.untried.is_empty() {
-            text += &format!("Not tried yet: {}.\n", self.untried.join(", "));
+            text += &format!("In no schedule with a verdict yet: {}.\n", self.untried.join(", "));
         }
         if let Some(it) = &self.recovery {
             let [min, median, p90, max] =

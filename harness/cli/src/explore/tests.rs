@@ -91,7 +91,7 @@ impl<F: FnMut(&Schedule) -> Trial> Runner for Scripted<F> {
 
 async fn search(script: impl FnMut(&Schedule) -> Trial) -> Value {
     let limits = &Limits {
-        time: Some(HumanDuration::from_secs(21)),
+        time: Some(HumanDuration::from_secs(22)),
         runs: None,
         faults: 6,
         seed: 1,
@@ -153,5 +153,26 @@ async fn search_passes_only_with_enough_verdicts_and_every_recovery() {
             summary["recovery"]["worst_file"]
         ]);
         assert_eq!(actual, json!([exit, 20 - undecided, "7/schedule.yaml"]));
+    }
+}
+
+#[tokio::test]
+async fn no_fault_is_drawn_on_links_without_traffic() {
+    for missed_traffic in [false, true] {
+        let (mut runs, mut kinds) = (0, BTreeSet::new());
+        search(|schedule| {
+            // The first two runs are the control and the probe.
+            runs += 1;
+            kinds.extend(schedule.kinds().into_iter().filter(|_| runs > 2));
+            Trial {
+                missed_traffic,
+                ..Trial::default()
+            }
+        })
+        .await;
+        assert_eq!(
+            (kinds.contains("partition"), kinds.contains("kill")),
+            (!missed_traffic, true)
+        );
     }
 }

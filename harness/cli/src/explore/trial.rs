@@ -12,7 +12,10 @@ use firedrill::analysis::{
     metrics::{Measurement, recovery::Row},
     verdict::RunResult,
 };
-use firedrill_core::base::{Exit, RunClock};
+use firedrill_core::{
+    base::{Exit, RunClock},
+    history::HarnessKind,
+};
 use firedrill_proto::firedrill::v1::{RunEnded, Verdict};
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +57,9 @@ pub(super) struct Trial {
     /// The lower limit of its longest time from a heal to full recovery.
     pub(super) recovery_ms: Option<f64>,
     pub(super) never_recovered: bool,
-    /// The systems whose nodes reported a leader. Only for a run without faults.
+    /// Whether it has no verdict, and one of its faults met none of the system's traffic.
+    pub(super) missed_traffic: bool,
+    /// The systems whose nodes reported a leader. Only for a run without faults or without a verdict.
     pub(super) with_leader: BTreeSet<String>,
 }
 
@@ -197,9 +202,10 @@ impl JournalledRunner {
             );
         }
         let mut trial = Trial::of(exit, &ended);
-        if schedule.steps().is_empty()
+        if (schedule.steps().is_empty() || trial.no_verdict.is_some())
             && let Ok(analysis) = firedrill_analysis::verdict::analyze(&run)
         {
+            trial.missed_traffic = analysis.history.has_event(HarnessKind::NotTriggered);
             let systems = analysis.history.systems.into_values();
             trial.with_leader = systems
                 .filter(|it| it.observed.iter().flat_map(|it| it.groups()).any(|it| it.leader))
