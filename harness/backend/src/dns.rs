@@ -4,7 +4,7 @@
 //! /etc/hosts.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::Ipv4Addr,
     sync::{
@@ -72,8 +72,8 @@ pub type DnsHits = BTreeMap<String, u64>;
 #[derive(Debug)]
 struct SystemName {
     node: String,
-    /// Whether a fault has moved the name, and nothing has looked it up since.
-    is_move_unseen: bool,
+    /// If a fault has moved the name, the hosts that have looked it up since.
+    askers: Option<BTreeSet<String>>,
 }
 
 /// The name server of one network.
@@ -103,21 +103,23 @@ impl NameServer {
 
     /// Makes the name of `system` lead to `node`.
     pub fn point(&self, system: &str, node: &str) {
-        let (node, is_move_unseen) = (node.to_owned(), false);
-        lock(&self.systems).insert(system.to_owned(), SystemName { node, is_move_unseen });
+        let (node, askers) = (node.to_owned(), None);
+        lock(&self.systems).insert(system.to_owned(), SystemName { node, askers });
     }
 
     /// Moves the name of `system` to `node` as a fault. Returns the node that it led to, or `None` if there is no such name.
     pub fn move_name(&self, system: &str, node: &str) -> Option<String> {
         let mut systems = lock(&self.systems);
         let name = systems.get_mut(system)?;
-        name.is_move_unseen |= name.node != node;
+        if name.node != node {
+            name.askers = Some(BTreeSet::new());
+        }
         Some(std::mem::replace(&mut name.node, node.to_owned()))
     }
 
-    /// Returns whether the name of `system` has been moved, and nothing has looked it up since.
-    pub fn is_move_unseen(&self, system: &str) -> bool {
-        lock(&self.systems).get(system).is_some_and(|it| it.is_move_unseen)
+    /// Returns the hosts that have looked up the name of `system` since it was moved, or `None` if it was never moved.
+    pub fn askers_since_move(&self, system: &str) -> Option<BTreeSet<String>> {
+        lock(&self.systems).get(system)?.askers.clone()
     }
 
     fn nodes(&self) -> &[String] {
@@ -129,7 +131,7 @@ impl NameServer {
         names::find(self.nodes(), asker, name).or_else(|| {
             let mut systems = lock(&self.systems);
             let system = systems.get_mut(name)?;
-            system.is_move_unseen = false;
+            system.askers.as_mut().map(|it| it.insert(asker.to_owned()));
             names::find(self.nodes(), asker, &system.node)
         })
     }

@@ -151,6 +151,15 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Returns the other systems whose use of this one the run measures.
+    pub(crate) fn dependents(&self) -> &[String] {
+        self.neighbours
+            .as_ref()
+            .map_or(&[], |it| it.dependents(self.nodes.system.name()))
+    }
+}
+
+impl Shared {
     pub(crate) fn active(&self) -> MutexGuard<'_, BTreeMap<String, Arc<ActiveFault>>> {
         lock(&self.active)
     }

@@ -19,6 +19,7 @@ pub struct SharedNetwork {
     pub(crate) backend: SharedBackend,
     pub(crate) rules: Arc<Mutex<ActiveRules>>,
     systems: Arc<Mutex<BTreeMap<String, Nodes>>>,
+    dependents: Arc<BTreeMap<String, Vec<String>>>,
 }
 
 /// The members of a system and their statuses, by the system's name.
@@ -26,10 +27,14 @@ pub type SystemStates = BTreeMap<String, (Topology, Observations)>;
 
 impl SharedNetwork {
     /// Creates the network of the systems on `backend`. Each joins with [`Engine::on_network`](crate::Engine::on_network).
+    ///
+    /// `dependents` lists, for each system, the other systems whose use of it the run measures. A fault on the system's clients must
+    /// reach each of those. For example, cutting off an idle worker says nothing about the application beside it.
     #[must_use]
-    pub fn new(backend: SharedBackend) -> Self {
+    pub fn new(backend: SharedBackend, dependents: BTreeMap<String, Vec<String>>) -> Self {
         Self {
             backend,
+            dependents: Arc::new(dependents),
             rules: Arc::default(),
             systems: Arc::default(),
         }
@@ -39,6 +44,11 @@ impl SharedNetwork {
     #[must_use]
     pub const fn backend(&self) -> &SharedBackend {
         &self.backend
+    }
+
+    /// Returns the systems that a fault on the clients of `system` must reach.
+    pub(crate) fn dependents(&self, system: &str) -> &[String] {
+        self.dependents.get(system).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn join(&self, nodes: &Nodes) {

@@ -705,6 +705,24 @@ fn too_little_traffic_is_inconclusive() {
 }
 
 #[test]
+fn fault_that_is_over_in_an_instant_needs_traffic_after_it() {
+    for (gap_ms, is_enough) in [(10, true), (2000, false)] {
+        let script = Script {
+            gap: Duration::from_millis(gap_ms),
+            probe_gap: Duration::from_millis(gap_ms),
+            outages: vec![OutageSpec::ms(6000, 6000, Effect::Slow(1.0))],
+            ..script()
+        };
+        let reasons = analyze_script(&script).reasons.clone();
+        assert_eq!(
+            !reasons.iter().any(|it| it.contains("of the disturbed phase")),
+            is_enough,
+            "{reasons:?}"
+        );
+    }
+}
+
+#[test]
 fn requested_check_must_be_exercised() {
     let analysis = expecting("checks", &["bad-resume", "lost-acked"]);
     assert_eq!(

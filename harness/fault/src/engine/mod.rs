@@ -226,6 +226,19 @@ impl Engine {
         spec.check_among(system.name(), &network.map_or_else(alone, SharedNetwork::topologies))
     }
 
+    /// Makes the run inconclusive if `move_name` has moved the system's name, and the application has not looked it up since.
+    pub fn record_unseen_move(&self) {
+        if let Some(problem) = crate::network::unseen_move(&self.shared) {
+            let text = format!(
+                "`move_name` had no effect: {problem} afterwards; use that as the host name, and combine the move with a fault \
+                 that breaks connections"
+            );
+            self.shared
+                .nodes
+                .note(firedrill_core::history::HarnessKind::NotTriggered, text);
+        }
+    }
+
     /// Returns the nodes that an active fault has frozen.
     fn frozen_nodes(&self) -> Vec<NodeName> {
         let active = self.shared.active();

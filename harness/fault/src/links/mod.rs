@@ -14,9 +14,13 @@ use std::{
 };
 
 use firedrill_backend::{
-    Backend, BackendError, Direction, LinkId, LinkRule, PROBE_BYTES_MAX, Plane, ProbeResult, SharedBackend, Traffic,
+    Backend, BackendError, Direction, Endpoint, LinkId, LinkRule, PROBE_BYTES_MAX, Plane, ProbeResult, SharedBackend,
+    Traffic,
 };
-use firedrill_core::base::{Nanos, RunClock, lock, millis};
+use firedrill_core::{
+    base::{Nanos, RunClock, lock, millis},
+    target::split_qualified,
+};
 
 use self::{
     error::{LinkError, ProbeError},
@@ -48,9 +52,21 @@ pub(crate) struct Network {
     /// The system's name, if it shares the network. `active` then holds the rules of all systems, by qualified names.
     shared_as: Option<String>,
     active: Arc<Mutex<ActiveRules>>,
-    /// By fault ID and the plane that they count.
-    tallies: Arc<Mutex<BTreeMap<(String, Plane), Tally>>>,
+    /// The other systems whose use of this one the run measures.
+    dependents: Vec<String>,
+    /// By fault ID.
+    tallies: Arc<Mutex<BTreeMap<String, BTreeMap<Part, Tally>>>>,
     client_traffic_required: Arc<AtomicBool>,
+}
+
+/// A part of a fault's links on which the fault must affect traffic. The most specific comes last.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    All,
+    /// All links, except those from the dependent systems other than this one.
+    Dependent(String),
+    /// The links from the harness's own clients.
+    Clients,
 }
 
 /// The rules on each link direction, by fault ID.
@@ -64,6 +80,9 @@ impl Network {
             shared_as: shared.map(|it| it.1.to_owned()),
             active: shared.map(|it| Arc::clone(&it.0.rules)).unwrap_or_default(),
             tallies: Arc::default(),
+            dependents: shared
+                .map(|(network, name)| network.dependents(name).to_vec())
+                .unwrap_or_default(),
             client_traffic_required: Arc::default(),
         }
     }
@@ -87,12 +106,25 @@ impl Network {
     }
 
     /// Returns the parts of `rules` that must each affect traffic.
-    fn tallied(&self, rules: &LinkRules) -> Vec<(Plane, LinkRules)> {
-        let mut parts = vec![(Plane::All, rules.clone())];
+    fn tallied(&self, rules: &LinkRules) -> Vec<(Part, LinkRules)> {
+        let mut parts = vec![(Part::All, rules.clone())];
+        let is_from = |link: &LinkId, system: &str| match &link.from {
+            Endpoint::Node(node) => split_qualified(node).is_some_and(|it| it.1 == system),
+            Endpoint::Clients(_) => false,
+        };
+        for dependent in &self.dependents {
+            let is_own =
+                |link: &LinkId| link.plane == Plane::Client || self.shared_as.iter().any(|own| is_from(link, own));
+            let mut part = rules.clone();
+            part.retain(|(link, _), _| is_own(link) || is_from(link, dependent));
+            if part.len() < rules.len() && part.keys().any(|(link, _)| is_from(link, dependent)) {
+                parts.push((Part::Dependent(dependent.clone()), part));
+            }
+        }
         let mut client = rules.clone();
         client.retain(|(link, _), _| link.plane == Plane::Client);
         if !client.is_empty() && self.client_traffic_required.load(Ordering::Relaxed) {
-            parts.push((Plane::Client, client));
+            parts.push((Part::Clients, client));
         }
         parts
     }
@@ -107,12 +139,11 @@ impl Network {
     /// effect.
     pub(crate) async fn apply(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Nanos, LinkError> {
         let rules = &self.keyed(rules);
-        for (plane, part) in self.tallied(rules) {
-            let counters = self.traffic(&part).await?;
-            lock(&self.tallies)
-                .entry((id.to_owned(), plane))
-                .or_default()
-                .begin(self.clock.now(), counters);
+        for (part, its_rules) in self.tallied(rules) {
+            let counters = self.traffic(&its_rules).await?;
+            let mut tallies = lock(&self.tallies);
+            let tally = tallies.entry(id.to_owned()).or_default().entry(part).or_default();
+            tally.begin(self.clock.now(), counters);
         }
         let merged = self.add(id, rules, Some(expires));
         // Kernel rules are installed node by node, so the first is in force before the call returns.
@@ -152,11 +183,19 @@ impl Network {
 
     /// Forgets fault `id`. Returns why it proves nothing, if it missed some or all of the target's traffic.
     pub(crate) fn finish(&self, id: &str) -> Option<String> {
-        let problem = |plane| lock(&self.tallies).remove(&(id.to_owned(), plane))?.problem();
-        let on_clients = problem(Plane::Client).map(|problem| {
-            format!("on the client plane {problem}; your own client meets it only through `Cluster::client_address`, or `client_link` in gRPC")
-        });
-        on_clients.or(problem(Plane::All))
+        let tallies = lock(&self.tallies).remove(id)?;
+        tallies.into_iter().rev().find_map(|(part, tally)| {
+            let problem = tally.problem()?;
+            Some(match part {
+                Part::All => problem,
+                Part::Dependent(system) => format!(
+                    "on the links from `{system}` {problem}; to test only the other systems, name them, as in `partition: {{ groups: [worker, db] }}`"
+                ),
+                Part::Clients => format!(
+                    "on the client plane {problem}; your own client meets it only through `Cluster::client_address`, or `client_link` in gRPC"
+                ),
+            })
+        })
     }
 
     /// Returns the parts of `rules` that probes can observe.
@@ -281,11 +320,11 @@ impl Network {
     pub(crate) async fn lift(&self, id: &str, rules: &LinkRules) -> Result<Evidence, LinkError> {
         // Read the counters first, because removing a kernel rule removes its counter. A failure must not stop the heal.
         let (rules, mut affected) = (&self.keyed(rules), None);
-        for (plane, part) in self.tallied(rules) {
-            let (counters, key) = (self.traffic(&part).await, (id.to_owned(), plane));
-            let text = lock(&self.tallies)
-                .get_mut(&key)
-                .map(|tally| tally.end(&part, counters));
+        for (part, its_rules) in self.tallied(rules) {
+            let counters = self.traffic(&its_rules).await;
+            let mut tallies = lock(&self.tallies);
+            let tally = tallies.get_mut(id).and_then(|it| it.get_mut(&part));
+            let text = tally.map(|tally| tally.end(&its_rules, counters));
             affected = affected.or(text);
         }
         let mut evidence = self.remove(id, &self.seen_by_probes(rules)).await?;

@@ -2,6 +2,7 @@
 
 use firedrill_backend::dns::{DnsAnswer, DnsFault};
 
+use super::move_name::is_node_of;
 use crate::prelude::*;
 
 /// Breaks the lookups of nodes' host names. Open connections are not affected. A client that firedrill gives an address
@@ -80,6 +81,15 @@ impl Injector for Dns {
                  that breaks connections, such as `reset`",
             );
             return Ok(fault.nodes().seen_now("no lookup affected".to_owned()));
+        }
+        // Lookups by the system's own nodes and clients count, but those by a worker do not stand in for the application's.
+        let is_own = |host: &str| target::split_qualified(host).is_none_or(|it| it.1 == fault.system().name());
+        let is_missed = |system: &&String| !hits.keys().any(|host| is_own(host) || is_node_of(host, system));
+        if let Some(system) = fault.shared.dependents().iter().find(is_missed) {
+            fault.record_inconclusive(&format!(
+                "had no effect on `{system}`, which did not look the names up; use them as host names, and overlap the fault with one \
+                 that breaks connections, such as `reset`"
+            ));
         }
         let counts = Vec::from_iter(hits.iter().map(|(host, count)| format!("{count} by {host}")));
         Ok(fault

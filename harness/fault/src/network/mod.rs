@@ -26,6 +26,7 @@ pub use flap::Flap;
 pub use isolate::Isolate;
 pub use loss::Loss;
 pub use move_name::MoveName;
+pub(crate) use move_name::unseen_move;
 pub use partition::Partition;
 pub use reorder::Reorder;
 pub use reset::Reset;

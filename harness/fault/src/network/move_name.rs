@@ -1,6 +1,6 @@
 //! `move_name`: makes the host name of a system lead to another of its nodes.
 
-use crate::prelude::*;
+use crate::{injector::Shared, prelude::*};
 
 /// Makes the name of a system, such as `db`, resolve to this one node from now on, as a managed database does at a failover.
 /// Open connections stay where they are.
@@ -15,7 +15,7 @@ impl FaultKind for MoveName {
         name: "move_name",
         group: FaultGroup::Discovery,
         summary: "makes the host name of a system resolve to another of its nodes",
-        evidence: "the name server answers with the new node; no lookup after the move makes the run inconclusive",
+        evidence: "the name server answers with the new node; the run is inconclusive unless the application looks the name up afterwards",
         example: "move_name: { node: n2 }",
         needs: &[Capability::DNS, Capability::PACKETS],
         heals: false,
@@ -48,10 +48,8 @@ impl Injector for MoveName {
         let name = fault.system().name();
         let node = target::qualified(&fault.targets()[0], name);
         let names = fault.backend().name_server()?;
-        if names.is_move_unseen(name) {
-            fault.record_inconclusive(&format!(
-                "follows a move that had no effect: nothing looked up `{name}` in between"
-            ));
+        if let Some(problem) = unseen_move(&fault.shared) {
+            fault.record_inconclusive(&format!("follows a move that had no effect: {problem} in between"));
         }
         let evidence = match names.move_name(name, &node) {
             None => return Ok(Injected::Rejected(format!("no other system can look up `{name}`"))),
@@ -62,4 +60,19 @@ impl Injector for MoveName {
         };
         Ok(Injected::once(fault.nodes().seen_now(evidence)))
     }
+}
+
+/// If the name of the system has been moved, returns who has not looked it up since, as in "`app` did not look up `db`".
+pub(crate) fn unseen_move(shared: &Shared) -> Option<String> {
+    let name = shared.nodes.system.name();
+    let askers = shared.nodes.backend.name_server().ok()?.askers_since_move(name)?;
+    let has_asked = |system: &str| askers.iter().any(|it| is_node_of(it, system));
+    match shared.dependents().iter().find(|it| !has_asked(it)) {
+        Some(system) => Some(format!("`{system}` did not look up `{name}`")),
+        None => askers.is_empty().then(|| format!("nothing looked up `{name}`")),
+    }
+}
+
+pub(super) fn is_node_of(host: &str, system: &str) -> bool {
+    target::split_qualified(host).is_some_and(|it| it.1 == system)
 }

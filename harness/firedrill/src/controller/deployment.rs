@@ -1,16 +1,13 @@
 //! One system under test with its backend, fault engine, workload and status pollers.
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use firedrill_backend as backend;
-use firedrill_backend::{
-    Backend, BackendConfig, Capability, Direction, ExecSpec, LinkRule, Ready, START_TIMEOUT, SharedBackend, Supervised,
-    journal::Journal,
-};
+use firedrill_backend::{Backend, Direction, ExecSpec, LinkRule, Ready, journal::Journal};
 use firedrill_core::{
     base::{RngStreams, RunClock, boxed},
     history::{Event, GroupStatus, HarnessEvent, HarnessKind, Recorder},
@@ -18,7 +15,7 @@ use firedrill_core::{
 };
 use firedrill_fault::{Engine, EngineParts, LEASE, LinkRules, SharedNetwork};
 use firedrill_system::{
-    CommandSpec, Hook, HookCall, System, SystemError, SystemSpec, WorkloadContext as Clients, wait_until_healthy,
+    Hook, HookCall, System, SystemError, SystemSpec, WorkloadContext as Clients, wait_until_healthy,
 };
 use firedrill_workload::{
     NoopWorkload, UserTrackers, Workload,
@@ -30,6 +27,7 @@ use tokio::{
 };
 
 use super::{
+    backends::{backend_of, create_dir},
     error::Halt,
     load_share::{self, LoadShare},
     observer::{POLL_INTERVAL, StatusCache, observe},
@@ -60,7 +58,6 @@ impl RunContext {
 
 /// A system with its backend, fault engine, workload and status pollers.
 pub(super) struct Deployment {
-    pub(super) name: String,
     spec: SystemSpec,
     pub(super) system: Arc<dyn System>,
     pub(super) backend: Arc<dyn Backend>,
@@ -94,16 +91,8 @@ impl Deployment {
             u16::try_from(earlier.len()).map_err(|_| Halt::Failed("a run has at most 65536 systems".to_owned()))?;
         let dir = context.dir.join(super::run_dir::NODE_DATA).join(&spec.name);
         create_dir(&dir)?;
-        create_dir(&logs_of(&spec.name, &context))?;
-        let view = network.and_then(|it| it.backend().view(&spec.name));
-        let network = network.filter(|_| view.is_some());
-        let mut backend = match view {
-            Some(view) => view,
-            None => start_backend(plan, &[spec], &context).await?,
-        };
-        if let Some(delay) = spec.command().and_then(CommandSpec::restarts_after) {
-            backend = Arc::new(Supervised::new(backend, &spec.name, delay, context.clock));
-        }
+        let network = network.filter(|it| it.backend().view(&spec.name).is_some());
+        let backend = backend_of(spec, plan, &context, network).await?;
         if plan::shifts_clocks(plan, &spec.name) {
             backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
         }
@@ -147,7 +136,6 @@ impl Deployment {
         .with_lease(lease_of(plan));
         let calls_per_poll = system.driver().map_or(1, |driver| driver.shards());
         Ok(Self {
-            name: spec.name.clone(),
             spec: spec.clone(),
             system,
             backend,
@@ -165,6 +153,11 @@ impl Deployment {
             stop_observing: watch::Sender::new(false),
             processes,
         })
+    }
+
+    /// Returns the system's name.
+    pub(super) fn name(&self) -> &str {
+        &self.spec.name
     }
 
     /// Creates the workload from the plan's loads for this system. `closures` replace the system's own client. Call it
@@ -195,10 +188,10 @@ impl Deployment {
             Some(closures) => {
                 self.engine.require_client_traffic();
                 Box::new(ItemWorkload::new(ItemConfig {
-                    system: self.name.clone(),
+                    system: self.spec.name.clone(),
                     number: self.number,
                     loads,
-                    client: closures.open(&self.name, self.context.recorder.clone(), self.context.clock)?,
+                    client: closures.open(self.name(), self.context.recorder.clone(), self.context.clock)?,
                     labels: self.system.endpoints().client_links().labels,
                     recorder: workload_context.recorder,
                     clock: self.context.clock,
@@ -237,7 +230,7 @@ impl Deployment {
         let failed = |error| {
             Halt::Failed(format!(
                 "failed to set the base link latency of `{}`: {error}",
-                self.name
+                self.name()
             ))
         };
         self.engine.set_base_latency(&rules).await.map_err(failed)
@@ -287,11 +280,7 @@ impl Deployment {
 
     /// Waits until the systems that depend on this one can use it: it has a leader, and its replicas are in sync.
     pub(super) async fn await_usable(&self) -> Result<(), Halt> {
-        let timeout = self
-            .spec
-            .lifecycle
-            .start_timeout_ms
-            .map_or(START_TIMEOUT, Duration::from_millis);
+        let timeout = self.spec.lifecycle.start_timeout();
         let (clock, deadline) = (self.context.clock, self.context.clock.now().plus(timeout));
         if let Some(driver) = self.system.driver() {
             driver.set_up_without_load(timeout).await.map_err(Halt::Driver)?;
@@ -300,7 +289,7 @@ impl Deployment {
             if clock.now() >= deadline {
                 return Err(Halt::TimedOut(format!(
                     "`{}` had no leader, or a replica that was not in sync, after {timeout:?}; see its logs, or raise `start_timeout`",
-                    self.name
+                    self.name()
                 )));
             }
             clock.sleep(POLL_INTERVAL).await;
@@ -317,7 +306,7 @@ impl Deployment {
         let node = nodes.find(|node| self.spec.command().is_some_and(|it| it.is_entry(node)));
         let is_shared = self.backend.network().is_ok_and(|it| it.is_shared());
         if let (true, Some(node), Ok(names)) = (is_shared, node, self.backend.name_server()) {
-            names.point(&self.name, &qualified(&node, &self.name));
+            names.point(self.name(), &qualified(&node, self.name()));
         }
     }
 
@@ -326,7 +315,7 @@ impl Deployment {
         let is_supervised = self.spec.command().is_some_and(|it| it.restarts_after().is_some());
         let (members, running) = (self.system.current_topology().nodes, self.backend.running());
         let down = members.iter().filter(|it| is_supervised && !running.contains(&it.name));
-        down.map(|it| format!("{} of {} has exited and is not ready again", it.name, self.name))
+        down.map(|it| format!("{} of {} has exited and is not ready again", it.name, self.name()))
             .collect()
     }
 
@@ -345,7 +334,7 @@ impl Deployment {
                 unready.extend(
                     result
                         .err()
-                        .map(|error| format!("{node} of {} is not ready: {error}", self.name)),
+                        .map(|error| format!("{node} of {} is not ready: {error}", self.name())),
                 );
             }
         }
@@ -373,7 +362,12 @@ impl Deployment {
     /// Brings the system into the initial state that the workload expects.
     pub(super) async fn arrange(&self) -> Result<(), Halt> {
         let arranged = self.system.startup().apply_initial_placement(self.context.clock).await;
-        arranged.map_err(|reason| Halt::Failed(format!("failed to prepare `{}` for the workload: {reason}", self.name)))
+        arranged.map_err(|reason| {
+            Halt::Failed(format!(
+                "failed to prepare `{}` for the workload: {reason}",
+                self.name()
+            ))
+        })
     }
 
     /// Starts the workload, here and in any generator pods.
@@ -459,8 +453,8 @@ impl Deployment {
         self.processes.abort();
         match teardown {
             Ok(report) if report.left.is_empty() => Ok(()),
-            Ok(report) => Err(format!("left behind on `{}`: {}", self.name, report.left.join("; "))),
-            Err(error) => Err(format!("failed to tear down `{}`: {error}", self.name)),
+            Ok(report) => Err(format!("left behind on `{}`: {}", self.name(), report.left.join("; "))),
+            Err(error) => Err(format!("failed to tear down `{}`: {error}", self.name())),
         }
     }
 }
@@ -496,66 +490,6 @@ const LAG_MAX: u64 = 512;
 /// Returns the fault lease for `plan`, long enough that it never cuts a planned fault short.
 pub(super) fn lease_of(plan: &Plan) -> Duration {
     LEASE + Duration::from_millis(plan.steps_end_ms())
-}
-
-fn logs_of(system: &str, context: &RunContext) -> PathBuf {
-    context.dir.join("logs").join(system)
-}
-
-fn create_dir(path: &Path) -> Result<(), Halt> {
-    std::fs::create_dir_all(path).map_err(|error| Halt::Failed(format!("failed to create {}: {error}", path.display())))
-}
-
-/// Creates the network that the systems of `plan` share, if they do.
-pub(super) async fn shared_network(plan: &Plan, context: &RunContext) -> Result<Option<SharedNetwork>, Halt> {
-    let (specs, commands): (Vec<_>, Vec<_>) = plan::on_shared_network(plan).into_iter().unzip();
-    if specs.is_empty() {
-        return Ok(None);
-    }
-    specs
-        .iter()
-        .try_for_each(|it| create_dir(&logs_of(&it.name, context)))?;
-    let backend = start_backend(plan, &specs, context).await?;
-    let timeouts = specs.iter().map(|it| {
-        it.lifecycle
-            .start_timeout_ms
-            .map_or(START_TIMEOUT, Duration::from_millis)
-    });
-    let systems = Vec::from_iter(specs.iter().map(|it| it.name.as_str()).zip(commands));
-    firedrill_system::prepare_network(backend.as_ref(), &systems, timeouts.max().unwrap_or_default()).await?;
-    let names = specs.iter().map(|it| it.name.clone()).collect();
-    Ok(Some(SharedNetwork::new(SharedBackend::new(backend, names))))
-}
-
-/// Starts one backend for `systems`, of which there is at least one.
-async fn start_backend(plan: &Plan, systems: &[&SystemSpec], context: &RunContext) -> Result<Arc<dyn Backend>, Halt> {
-    let config = BackendConfig {
-        system: systems[0].name.clone(),
-        scenario: plan.scenario.clone(),
-        logs: logs_of(&systems[0].name, context),
-        clock: context.clock,
-        streams: context.streams,
-        journal: context.journal.clone(),
-    };
-    let name = &plan.backend;
-    let Some(backend) = backend::find(name) else {
-        return Err(Halt::Failed(format!(
-            "the plan needs the backend `{name}`, which is not included in this build"
-        )));
-    };
-    let backend = backend.start(config).await?;
-    backend.record_to(&context.recorder);
-    if let Some(project) = &systems[0].project {
-        backend.existing_containers()?.attach_project(project)?;
-    }
-    let mut steps = plan
-        .steps
-        .iter()
-        .filter(|step| systems.iter().any(|it| it.name == step.system));
-    if steps.any(|it| it.fault.needs().contains(&Capability::DNS)) {
-        backend.name_server()?.enable();
-    }
-    Ok(backend)
 }
 
 async fn record_processes(backend: Arc<dyn Backend>, system: String, context: RunContext) {

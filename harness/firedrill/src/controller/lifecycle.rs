@@ -24,8 +24,9 @@ use tokio::task::JoinSet;
 
 use super::{
     analysis::{AnalysisError, LiveAnalysis},
+    backends::shared_network,
     catch_panic::catch_panic,
-    deployment::{Deployment, RunContext, shared_network},
+    deployment::{Deployment, RunContext},
     error::Halt,
     live::RunOutcome,
     manual::manual_sequence,

@@ -227,7 +227,7 @@ impl RecoveryWatch {
             clock: run.clock,
             recorder: run.recorder.clone(),
             stats: deployments
-                .map(|deployment| (deployment.name.clone(), deployment.workload.stats()))
+                .map(|deployment| (deployment.name().to_owned(), deployment.workload.stats()))
                 .collect(),
             require: run.plan.steady_state.require.clone(),
             hold: run.plan.settle.stable_for.get(),

@@ -19,6 +19,7 @@
 
 mod analysis;
 mod artifacts;
+mod backends;
 mod catch_panic;
 mod cluster;
 mod deployment;

@@ -231,14 +231,14 @@ impl Run {
     /// Returns the index of the system that users reach, if there is one.
     pub(super) fn entry_index(&self) -> Option<usize> {
         let entry = plan::entry_system(&self.plan)?;
-        self.deployments.iter().position(|it| it.name == entry)
+        self.deployments.iter().position(|it| it.name() == entry)
     }
 
     /// Returns the workload progress of each system.
     pub(super) fn progress_by_system(&self) -> Vec<steady::SystemProgress> {
         let deployments = self.deployments.iter();
         deployments
-            .map(|deployment| (deployment.name.clone(), deployment.workload.progress()))
+            .map(|deployment| (deployment.name().to_owned(), deployment.workload.progress()))
             .collect()
     }
 
@@ -323,7 +323,7 @@ impl Run {
                 if let Err(error) = deployment.engine.heal_all().await {
                     self.note(
                         HarnessKind::Note,
-                        format!("failed to heal the active faults of `{}`: {error}", deployment.name),
+                        format!("failed to heal the active faults of `{}`: {error}", deployment.name()),
                     );
                 }
             }
@@ -371,11 +371,7 @@ impl Run {
         if let Some(reason) = self.channels.faults_refused {
             return Err(RunError::WrongPhase(reason.to_owned()));
         }
-        let names: Vec<&str> = self
-            .deployments
-            .iter()
-            .map(|deployment| deployment.name.as_str())
-            .collect();
+        let names: Vec<&str> = self.deployments.iter().map(|deployment| deployment.name()).collect();
         let found = match (
             system.or(spec.implied_system().filter(|it| names.contains(it))),
             names.len(),
@@ -395,10 +391,10 @@ impl Run {
             .engine
             .check(spec)
             .map_err(|error| RunError::Invalid(error.to_string()))?;
-        let has_clients = |load: &LoadSpec| load.system == deployment.name && !load.settings.contains_key("sent_by");
+        let has_clients = |load: &LoadSpec| load.system == deployment.name() && !load.settings.contains_key("sent_by");
         let unmet = match spec.info().group {
             FaultGroup::Client if !self.plan.loads.iter().any(has_clients) => Some("a `load` that firedrill sends"),
-            FaultGroup::Clock if !plan::shifts_clocks(&self.plan, &deployment.name) => {
+            FaultGroup::Clock if !plan::shifts_clocks(&self.plan, deployment.name()) => {
                 Some("to be a step of the scenario")
             }
             _ => None,

@@ -98,14 +98,7 @@ impl Run {
                     format!("at the end of the run, {text}; see its log"),
                 );
             }
-            let Deployment { name, backend, .. } = &self.deployments[index];
-            if backend.name_server().is_ok_and(|it| it.is_move_unseen(name)) {
-                let text = format!(
-                    "`move_name` had no effect: nothing looked up `{name}` afterwards; use it as the host name, and combine the \
-                     move with a fault that breaks connections"
-                );
-                self.note(HarnessKind::NotTriggered, text);
-            }
+            self.deployments[index].engine.record_unseen_move();
         }
         Ok(())
     }
@@ -115,8 +108,12 @@ impl Run {
             .unless_stopped(async {
                 for deployment in &mut self.deployments {
                     deployment.start().await?;
-                    let name = &deployment.name;
-                    let is_dependency = self.plan.systems.iter().any(|it| it.depends_on.contains(name));
+                    let name = deployment.name();
+                    let is_dependency = self
+                        .plan
+                        .systems
+                        .iter()
+                        .any(|it| it.depends_on.iter().any(|it| it == name));
                     let may_get_load = plan::entry_system(&self.plan) == Some(name)
                         || self.plan.loads.iter().any(|it| it.system == *name);
                     if is_dependency || !may_get_load {
@@ -168,7 +165,7 @@ impl Run {
                 .deployments
                 .iter()
                 .filter(|it| since.is_none() && !it.is_ready_for_fault());
-            unmet.extend(not_ready.map(|it| format!("{} has no leader, or a replica that is not in sync", it.name)));
+            unmet.extend(not_ready.map(|it| format!("{} has no leader, or a replica that is not in sync", it.name())));
             // An analysis that has fallen behind says nothing about the last second.
             let is_current = baseline.iter().all(|(_, it)| it.age <= firedrill_core::history::RECENT);
             match (unmet.is_empty(), since) {
@@ -280,7 +277,7 @@ impl Run {
                     let text = format!(
                         "{} had no leader, or a replica that was not in sync, at the end of `settle.timeout`; see the \
                          nodes' logs, or raise it",
-                        deployment.name
+                        deployment.name()
                     );
                     self.note(HarnessKind::NotInSync, text);
                 }
@@ -320,7 +317,7 @@ impl Run {
             }
         };
         for (deployment, is_drained) in self.deployments.iter().zip(drained) {
-            let (system, pending) = (deployment.name.clone(), deployment.workload.pending());
+            let (system, pending) = (deployment.name().to_owned(), deployment.workload.pending());
             self.recorder.record(match is_drained {
                 true => Event::custom(SystemDrained { system, at: deadline }),
                 false => Event::Harness(HarnessEvent {

@@ -205,7 +205,7 @@ impl<'a> StepRunner<'a> {
         let (run, now) = (&*self.run, self.run.clock.now());
         let Some(step) = self.pending.front() else { return false };
 
-        let mut targets = run.deployments.iter().filter(|it| it.name == step.system);
+        let mut targets = run.deployments.iter().filter(|it| it.name() == step.system);
         let is_ready = !self.is_healed() || targets.all(Deployment::is_ready_for_fault);
         if !is_ready
             && now.since(*self.waiting_since.get_or_insert(now)).as_millis()
@@ -295,7 +295,7 @@ impl<'a> StepRunner<'a> {
             .run
             .deployments
             .iter()
-            .position(|deployment| deployment.name == step.system)
+            .position(|deployment| deployment.name() == step.system)
             .ok_or_else(|| {
                 Halt::Failed(format!(
                     "step {} refers to the system `{}`, which is not in the plan",
@@ -424,7 +424,9 @@ impl Run {
         for deployment in &self.deployments {
             for status in deployment.statuses().values() {
                 for group in status.groups.iter().filter(|group| group.leader) {
-                    let term = terms.entry(format!("{}/{}", deployment.name, group.group)).or_insert(0);
+                    let term = terms
+                        .entry(format!("{}/{}", deployment.name(), group.group))
+                        .or_insert(0);
                     *term = group.term.max(*term);
                 }
             }

@@ -25,10 +25,10 @@ pub(super) async fn cluster_view(run: &mut Run) -> Result<ClusterView, Halt> {
             }
             let info = NodeInfo {
                 name: match entry.is_some_and(|entry| entry != index) {
-                    true => qualified(&node.name, &deployment.name),
+                    true => qualified(&node.name, deployment.name()),
                     false => node.name.clone(),
                 },
-                system: deployment.name.clone(),
+                system: deployment.name().to_owned(),
                 zone: node.zone.clone(),
                 endpoints,
                 client_link: system.endpoints().client_links().addresses.remove(&node.name),
@@ -40,7 +40,7 @@ pub(super) async fn cluster_view(run: &mut Run) -> Result<ClusterView, Halt> {
     let (clock, recorder) = (run.clock, run.recorder.clone());
     let caller = entry.map(|index| {
         let engine = Engine::new(
-            &run.deployments[index].name,
+            run.deployments[index].name(),
             index as u16,
             recorder.clone(),
             clock,

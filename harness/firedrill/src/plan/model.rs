@@ -107,6 +107,28 @@ pub(crate) fn on_shared_network(plan: &Plan) -> Vec<(&SystemSpec, &CommandSpec)>
     }
 }
 
+/// Returns the systems whose use of `dependency` the run measures: those with a load that name it in `depends_on`. If there are none,
+/// they are the systems in between, such as a proxy between the application and its database.
+pub(crate) fn measured_dependents(plan: &Plan, dependency: &str) -> Vec<String> {
+    let has_load = |system: &SystemSpec| {
+        entry_system(plan) == Some(&system.name) || plan.loads.iter().any(|it| it.system == system.name)
+    };
+    let serves_load = |system: &SystemSpec| {
+        let mut loaded = plan.systems.iter().filter(|it| has_load(it));
+        loaded.any(|it| it.depends_on.contains(&system.name))
+    };
+    let select = |is_wanted: &dyn Fn(&SystemSpec) -> bool| {
+        let direct = plan
+            .systems
+            .iter()
+            .filter(|it| it.direct_dependencies.iter().any(|it| it == dependency));
+        Vec::from_iter(direct.filter(|it| is_wanted(it)).map(|it| it.name.clone()))
+    };
+    Some(select(&has_load))
+        .filter(|it| !it.is_empty())
+        .unwrap_or_else(|| select(&serves_load))
+}
+
 /// Returns the name of the system that users reach, if there is one.
 pub(crate) fn entry_system(plan: &Plan) -> Option<&str> {
     crate::scenario::entry_system(plan.systems.iter().map(|it| (it.name.as_str(), &it.depends_on[..])))

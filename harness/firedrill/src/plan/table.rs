@@ -192,7 +192,7 @@ fn timeline(plan: &Plan) -> Vec<[String; 3]> {
             (None, 0) => String::new(),
             (None, ms) => format!(", ends by itself after {}", seconds(ms)),
         };
-        let system = if plan.systems.len() > 1 {
+        let system = if plan.systems.len() > 1 && step.fault.implied_system() != Some(&step.system) {
             format!(" of {}", step.system)
         } else {
             String::new()

@@ -29,7 +29,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use firedrill_backend::{Backend, Capability, NodeSpec, START_TIMEOUT};
+use firedrill_backend::{Backend, Capability, NodeSpec};
 use firedrill_core::{
     base::{RunClock, lock},
     history::{Class, Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
@@ -216,10 +216,7 @@ impl System for Command {
         // The owner of a shared network prepares it for all systems at once.
         if !backend.network()?.is_shared() {
             self.earlier.clear();
-            let timeout = self
-                .lifecycle
-                .start_timeout_ms
-                .map_or(START_TIMEOUT, Duration::from_millis);
+            let timeout = self.lifecycle.start_timeout();
             let prepared = prepare_network(backend, &[(&self.name, &self.spec)], timeout).await;
             prepared.map_err(|error| SystemError::context(format!("system `{}`", self.name), error))?;
         }

@@ -34,6 +34,9 @@ pub struct SystemSpec {
     /// The systems that it depends on, directly or through others. They start before it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub depends_on: Vec<String>,
+    /// The systems that its own `depends_on` names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub direct_dependencies: Vec<String>,
 }
 
 impl SystemSpec {
@@ -64,6 +67,13 @@ pub struct Lifecycle {
 impl Lifecycle {
     fn is_default(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// Returns the time from a start until a node must be ready.
+    #[must_use]
+    pub fn start_timeout(self) -> Duration {
+        self.start_timeout_ms
+            .map_or(firedrill_backend::START_TIMEOUT, Duration::from_millis)
     }
 
     /// Returns `node` with these settings.

@@ -140,6 +140,42 @@ pub(super) fn moved_name_leads_new_connections_to_another_node() {
     }
 }
 
+/// The worker uses `db` and n2 all the time. The front uses `store`.
+pub(super) fn traffic_of_a_worker_does_not_show_that_a_fault_reached_the_application() {
+    let dns = json!({ "at": "0s", "dns": { "names": "db", "answer": "withdrawn" }, "heal_after": "500ms" });
+    let isolate =
+        |target| json!({ "at": "0s", "isolate": { "target": target, "plane": "client" }, "heal_after": "500ms" });
+    for (store, step, reason) in [
+        (
+            "{db.n1.ip}",
+            isolate("db.n2"),
+            Some("on the links from `main` had no effect"),
+        ),
+        (
+            "{db.n1.ip}",
+            json!({ "at": "0s", "move_name": "db.n2" }),
+            Some("`main` did not look up `db`"),
+        ),
+        ("{db.n1.ip}", dns.clone(), Some("had no effect on `main`")),
+        ("{db.n1.ip}", isolate("db.n1"), None),
+        ("db", dns, None),
+    ] {
+        let (bench, mut scenario) = (Bench::new(), scenario(&format!("{store}:7000"), json!([step])));
+        scenario["systems"]["db"]["listens"] = json!({ "client": 7000 });
+        scenario["systems"]["worker"] = json!({
+            "kind": "command", "nodes": 1, "depends_on": ["db"], "ready": { "log": "working" },
+            "command": ["bash", "-c", "echo working; while sleep 0.05; do (: <>/dev/tcp/db/7000; : <>/dev/tcp/{db.n2.ip}/7000) & done"],
+        });
+        scenario["load"][0]["system"] = "main".into();
+        assert_output(
+            &run(&bench, &scenario),
+            if reason.is_some() { 5 } else { 0 },
+            reason.as_slice(),
+        );
+        assert!(store != "db" || !failed_items(&bench).is_empty());
+    }
+}
+
 pub(super) fn worker_that_exits_with_status_0_is_reported_and_may_be_restarted() {
     for (restart, code, starts) in [("never", 7, 1), ("on_exit", 0, 2)] {
         let stop = json!({ "on": "worker.n1", "command": ["sh", "-c", "sleep 0.7; touch stop"] });

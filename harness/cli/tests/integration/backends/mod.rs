@@ -204,7 +204,9 @@ pub(crate) fn tests() -> Vec<Test> {
             faults_reach_only_the_dependency_that_they_name,
             request_takes_effect_although_its_reply_is_dropped);
     }
-    add!([Namespaces], applications: moved_name_leads_new_connections_to_another_node);
+    add!([Namespaces], applications:
+        moved_name_leads_new_connections_to_another_node,
+        traffic_of_a_worker_does_not_show_that_a_fault_reached_the_application);
     add!([], applications:
         worker_that_exits_with_status_0_is_reported_and_may_be_restarted,
         worker_that_does_not_work_again_never_passes,
