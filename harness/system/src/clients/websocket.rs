@@ -38,6 +38,10 @@ const QUEUE_MAX: usize = 1024;
 /// The time in which a connection that is opened before the load must be established.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How many connections are tried at a time after the load, and how often each may get a wrong reply.
+const CHECKED_AT_ONCE: usize = 16;
+const CHECK_ATTEMPTS: usize = 3;
+
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 type Socket = WebSocketStream<Box<dyn Io>>;
@@ -195,9 +199,14 @@ impl WebSocket {
         };
         let (turn, slots) = &self.slots[index];
         let slot = &slots[turn.fetch_add(1, Ordering::Relaxed) % slots.len()];
+        self.ask(&*self.connection(node, slot).await?, text).await
+    }
+
+    /// Sends `text` with a new identifier, and judges the reply.
+    async fn ask(&self, connection: &Connection, text: &String) -> Result<(), CallFailure> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let fill = |text: &String| text.replace(ID, &id.to_string());
-        let reply = self.connection(node, slot).await?.exchange(id, fill(text)).await?;
+        let reply = connection.exchange(id, fill(text)).await?;
         let conditions = ClientOptions {
             expect: self.options.expect.as_ref().map(fill),
             contains: self.options.contains.as_ref().map(fill),
@@ -210,12 +219,45 @@ impl WebSocket {
             .problem()
             .map_or(Ok(()), |problem| Err(CallFailure::unknown(problem)))
     }
+
+    /// Returns why the connection in `slot` does not work, unless it has closed. A client would notice that, and open another.
+    async fn defect_of(&self, slot: &Slot, timeout: Duration) -> Option<String> {
+        let (text, connection) = (self.options.send.as_ref()?, slot.lock().await.clone()?);
+        let attempts = async {
+            let mut result = Ok(());
+            for _ in 0..CHECK_ATTEMPTS {
+                result = self.ask(&connection, text).await;
+                result.as_ref().err()?;
+            }
+            result.err().map(|failure| failure.reason)
+        };
+        let defect = tokio::time::timeout(timeout, attempts).await;
+        defect
+            .unwrap_or_else(|_| Some(format!("no reply within {timeout:?}")))
+            .filter(|_| connection.is_open())
+    }
 }
 
 #[async_trait]
 impl OpClient for WebSocket {
     fn balancer(&self) -> Option<&Balancer> {
         Some(&self.balancer)
+    }
+
+    async fn broken_connection(&self, timeout: Duration) -> Option<(String, String)> {
+        for (node, (_, slots)) in self.nodes.iter().zip(&self.slots) {
+            for slots in slots.chunks(CHECKED_AT_ONCE) {
+                let defects =
+                    futures_util::future::join_all(slots.iter().map(|slot| self.defect_of(slot, timeout))).await;
+                if let Some(defect) = defects.into_iter().flatten().next() {
+                    return Some((
+                        node.name.clone(),
+                        format!("on a connection that is still open: {defect}"),
+                    ));
+                }
+            }
+        }
+        None
     }
 
     fn close_connections(&self) {
@@ -317,6 +359,30 @@ mod tests {
             client.exchange(0).await.unwrap();
         }
         assert_eq!(accepted.load(Ordering::Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn open_connection_that_no_longer_answers_is_broken_and_a_closed_one_is_not() {
+        /// Answers the first message, and then sends `later`.
+        fn replies(text: &str, later: &[&str]) -> Vec<String> {
+            match text.contains(&FIRST_ID.to_string()) {
+                true => vec![text.to_owned()],
+                false => later.iter().map(|it| it.replace(ID, text)).collect(),
+            }
+        }
+        type Server = fn(&str) -> Vec<String>;
+        let servers: [(Server, bool); 4] = [
+            (|text| replies(text, &[ID]), false),
+            (|text| replies(text, &["bye"]), false),
+            (|text| replies(text, &[]), true),
+            (|text| replies(text, &["error {id}"]), true),
+        ];
+        for (index, (server, is_broken)) in servers.into_iter().enumerate() {
+            let (client, _) = client(server).await;
+            client.exchange(0).await.unwrap();
+            let broken = client.broken_connection(Duration::from_secs(2)).await;
+            assert_eq!(broken.is_some(), is_broken, "{index}: {broken:?}");
+        }
     }
 
     #[tokio::test]

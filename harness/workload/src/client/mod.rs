@@ -98,6 +98,12 @@ pub trait OpClient: Send + Sync + 'static {
         Guarantee::STRICTEST
     }
 
+    /// Tries each connection that the client has kept open, once after the load. Returns the node and the defect of one that is still
+    /// open but does not work within `timeout`. The load may not have used that connection since the fault.
+    async fn broken_connection(&self, _timeout: Duration) -> Option<(String, String)> {
+        None
+    }
+
     /// Closes the connections that the client keeps open. Called once after the load, so that the final checks show a
     /// node that accepts no new ones.
     fn close_connections(&self) {}

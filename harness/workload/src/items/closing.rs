@@ -64,7 +64,7 @@ enum State {
     Undecided,
     Works,
     Refused(CallFailure),
-    /// The node acknowledged a write, and then this happened to it.
+    /// The node acknowledged a write or kept a connection open, and then this happened to it.
     Mishandled(String),
 }
 
@@ -81,11 +81,18 @@ pub(super) struct Closing {
 impl Closing {
     /// Sends along each path, and waits for the consumer.
     pub(super) async fn begin(shared: &Arc<Shared>) -> Self {
+        let broken = shared.client.broken_connection(PATIENCE).await;
         shared.client.close_connections();
         let mut closing = Self {
             paths: send_all(shared, paths(shared)).await,
             ..Self::default()
         };
+        if let Some((node, defect)) = broken {
+            let mut paths = closing.paths.iter_mut();
+            if let Some(path) = paths.find(|path| path.node.as_ref().is_some_and(|it| it.name == node)) {
+                path.state = State::Mishandled(defect);
+            }
+        }
         if let Some(deliveries) = &shared.deliveries {
             closing.is_delivery_over = closing.wait_until_delivered(shared, deliveries).await;
         }

@@ -38,7 +38,7 @@ pub struct FailedTraffic {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TrafficFailure {
-    /// The node acknowledged a write, which was then lost, doubled or filed under another key.
+    /// The node acknowledged a write, which was then lost, doubled or filed under another key. Or it keeps a connection open that no longer works.
     Mishandled,
     /// The node refused it, and another node took it. That is normal where only a leader takes writes.
     TakenElsewhere,
