@@ -174,13 +174,30 @@ impl History {
         faults.filter(move |it| it.system == system.name || system.affected_by.contains(&it.system))
     }
 
-    /// Returns the faults of one system, and those of the systems that it is declared to depend on.
+    /// Returns the faults that hit one system, or a system that it is declared to depend on.
+    ///
+    /// A fault on the link from an application to its database hits the application. It does not hit the database, or the other
+    /// systems that use the database.
     pub(crate) fn own_and_dependency_faults<'a>(
         &'a self,
         system: &'a SystemView,
     ) -> impl Iterator<Item = &'a FaultWindow> {
-        let faults = self.faults.iter();
-        faults.filter(move |it| it.system == system.name || system.depends_on.contains(&it.system))
+        let is_used = move |name: &str| name == system.name || system.depends_on.iter().any(|it| it == name);
+        let depends = |name: &str, on: &str| {
+            self.systems
+                .get(name)
+                .is_some_and(|it| it.depends_on.iter().any(|it| it == on))
+        };
+        self.faults.iter().filter(move |fault| {
+            let mut ends = fault
+                .linked_systems()
+                .flat_map(|(from, to)| [(from, to), (to, from)])
+                .peekable();
+            match ends.peek() {
+                None => is_used(&fault.system),
+                Some(_) => ends.any(|(end, other)| is_used(end) && !depends(other, end)),
+            }
+        })
     }
 
     /// Returns whether a result needed events that were forgotten, so that the history must be read again.

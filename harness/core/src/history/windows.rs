@@ -130,6 +130,17 @@ impl FaultWindow {
             _ => None,
         }
     }
+
+    /// Returns the systems at the two ends of each of its links, if it is a fault between systems. Otherwise returns none.
+    pub fn linked_systems(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.targets.iter().filter_map(|link| {
+            let (from, to) = link.strip_suffix("/peer")?.split_once("->")?;
+            Some((
+                crate::target::split_qualified(from)?.1,
+                crate::target::split_qualified(to)?.1,
+            ))
+        })
+    }
 }
 
 fn merge(into: &mut Vec<String>, from: &[String]) {

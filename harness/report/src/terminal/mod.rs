@@ -456,9 +456,10 @@ fn footer(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt::R
     for it in &analysis.dependencies {
         let ([theirs, own, added], (fault, system, dependency)) =
             (dependencies::cells(it), (&it.fault, &it.system, &it.dependency));
+        let through = String::from_iter(it.through.iter().map(|name| format!(" and {name}")));
         writeln!(
             out,
-            "  recovery from {fault}: {dependency} {theirs}, {system} {own}; added by {system}: {added}"
+            "  recovery from {fault}: {dependency} {theirs}, {system} {own}; added by {system}{through}: {added}"
         )?;
     }
     for restart in &analysis.pod_restarts {

@@ -240,6 +240,30 @@ mod tests {
     }
 
     #[test]
+    fn fault_between_systems_excuses_only_the_exits_of_the_system_that_it_cuts_off() {
+        for (owner, cut_off, expected) in [("db", "worker", Verdict::Fail), ("worker", "main", Verdict::Pass)] {
+            let (mut header, mut events) = run(false, "n2", 7000, Some(1000));
+            header.plan.systems.push(RecordedSystem::new("worker", "command"));
+            header
+                .plan
+                .systems
+                .iter_mut()
+                .for_each(|it| it.depends_on = vec!["db".to_owned()]);
+            header.plan.systems.push(RecordedSystem::new("db", "command"));
+            for event in &mut events {
+                if let Event::Fault(fault) = event {
+                    (fault.system, fault.targets) = (owner.to_owned(), vec![format!("n1.db->n1.{cut_off}/peer")]);
+                }
+            }
+            assert_eq!(
+                crate::checks::evaluate(header, events, &[&NodeExit])[0].verdict,
+                expected,
+                "{cut_off}"
+            );
+        }
+    }
+
+    #[test]
     fn restart_excuses_only_an_exit_after_a_fault_from_which_the_node_comes_back() {
         for (ms, restart_ms, expected) in [
             (7000, 1000, Verdict::Pass),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use firedrill_core::{
     base::{Nanos, millis},
     history::{FaultWindow, Observed},
+    target::split_qualified,
 };
 use serde::{Deserialize, Serialize};
 
@@ -25,6 +26,9 @@ pub struct DependencyRecovery {
     pub system: String,
     /// The system that the fault hit.
     pub dependency: String,
+    /// The other dependencies of the system that use the same one, such as a proxy. `added_ms` includes what they added.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub through: Vec<String>,
     /// What `dependency_ms` is measured by.
     pub measured_by: RecoverySign,
     /// The time until the dependency was usable again.
@@ -54,17 +58,31 @@ pub(super) fn recoveries(history: &History, rows: &[Row]) -> Vec<DependencyRecov
     for system in history.systems.values() {
         let dependencies = system.depends_on.iter().filter_map(|name| history.systems.get(name));
         for dependency in dependencies {
+            // `isolate` on the system itself names its own nodes without their system.
             let is_on_link = |fault: &FaultWindow| {
-                let mut ends = fault.targets.iter().flat_map(|it| it.split("->"));
-                ends.any(|end| {
-                    end.trim_end_matches("/peer")
-                        .split_once('.')
-                        .is_some_and(|it| it.1 == dependency.name)
-                })
+                let mut ends = fault
+                    .targets
+                    .iter()
+                    .flat_map(|it| it.strip_suffix("/peer"))
+                    .flat_map(|it| it.split("->"));
+                ends.any(|end| split_qualified(end).is_some_and(|it| it.1 == dependency.name))
+                    && fault.linked_systems().all(|(from, to)| {
+                        ![(from, to), (to, from)]
+                            .iter()
+                            .any(|it| it.0 == dependency.name && dependency.depends_on.iter().any(|name| name == it.1))
+                    })
             };
-            let is_relevant =
-                |it: &&FaultWindow| it.system == dependency.name || (it.system == system.name && is_on_link(it));
-            for fault in history.faults.iter().filter(is_relevant) {
+            let is_relevant = |it: &&FaultWindow| match it.linked_systems().next() {
+                None => it.system == dependency.name || (it.system == system.name && is_on_link(it)),
+                Some(_) => is_on_link(it),
+            };
+            let uses_it = |name: &&String| {
+                history
+                    .systems
+                    .get(*name)
+                    .is_some_and(|it| it.depends_on.contains(&dependency.name))
+            };
+            for fault in history.own_and_dependency_faults(system).filter(is_relevant) {
                 let Some((effective, system_ms)) = fault.effective.zip(time_to_recover(rows, &system.name, fault))
                 else {
                     continue;
@@ -90,6 +108,7 @@ pub(super) fn recoveries(history: &History, rows: &[Row]) -> Vec<DependencyRecov
                     fault: fault.id.clone(),
                     system: system.name.clone(),
                     dependency: dependency.name.clone(),
+                    through: system.depends_on.iter().filter(uses_it).cloned().collect(),
                     measured_by,
                     dependency_ms,
                     system_ms,

@@ -169,7 +169,9 @@ fn judge<'a>(run: CheckedSystem<'a>, episodes: &[Affected<'a>]) -> (u64, Vec<(Op
 
 /// Returns a remedy if a fault hit another system, on which `system` may depend without saying so.
 fn dependency_hint(history: &History, system: &SystemView) -> String {
-    let is_foreign = |it: &&FaultWindow| it.system != system.name && !system.depends_on.contains(&it.system);
+    let is_foreign = |it: &&FaultWindow| {
+        it.system != system.name && !system.depends_on.contains(&it.system) && it.linked_systems().next().is_none()
+    };
     let fault = history.faults_affecting(system).find(is_foreign);
     fault.map_or_else(String::new, |it| {
         format!(
