@@ -151,11 +151,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Returns the other systems whose use of this one the run measures.
-    pub(crate) fn dependents(&self) -> &[String] {
-        self.neighbours
-            .as_ref()
-            .map_or(&[], |it| it.dependents(self.nodes.system.name()))
+    /// Returns the applications that depend on this system.
+    pub(crate) fn dependents(&self) -> impl Iterator<Item = &crate::Application> {
+        let applications = self.neighbours.iter().flat_map(|it| it.applications.iter());
+        applications.filter(|it| it.depends_on.iter().any(|name| name == self.nodes.system.name()))
     }
 }
 

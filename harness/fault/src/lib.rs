@@ -60,7 +60,7 @@ pub use procedure::{PodStep, ProcedureStep};
 pub use process::*;
 pub use registry::{FaultSpec, RegisteredFault, all, find};
 pub use resolve::{OtherSystems, ResolveContext};
-pub use shared_network::{SharedNetwork, SystemStates};
+pub use shared_network::{Application, SharedNetwork, SystemStates};
 pub use spec::{FaultGroup, FaultKind, FaultKindInfo, Impact, Variant};
 pub use spec_error::SpecError;
 pub use toggle::Toggle;

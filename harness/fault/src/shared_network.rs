@@ -19,7 +19,27 @@ pub struct SharedNetwork {
     pub(crate) backend: SharedBackend,
     pub(crate) rules: Arc<Mutex<ActiveRules>>,
     systems: Arc<Mutex<BTreeMap<String, Nodes>>>,
-    dependents: Arc<BTreeMap<String, Vec<String>>>,
+    pub(crate) applications: Arc<[Application]>,
+}
+
+/// A system with a load, and the systems that serve that load with it.
+///
+/// A fault says something about the application only if it meets the traffic of one of these systems. For example, cutting off a worker
+/// that merely shares the application's database does not.
+#[derive(Clone, Debug)]
+pub struct Application {
+    /// The name of the system with the load.
+    pub name: String,
+    /// The systems that it depends on, directly or through others.
+    pub depends_on: Vec<String>,
+}
+
+impl Application {
+    /// Returns whether the node with the qualified name `node` belongs to one of its systems.
+    pub(crate) fn has_node(&self, node: &str) -> bool {
+        target::split_qualified(node)
+            .is_some_and(|(_, system)| system == self.name || self.depends_on.iter().any(|it| it == system))
+    }
 }
 
 /// The members of a system and their statuses, by the system's name.
@@ -27,14 +47,11 @@ pub type SystemStates = BTreeMap<String, (Topology, Observations)>;
 
 impl SharedNetwork {
     /// Creates the network of the systems on `backend`. Each joins with [`Engine::on_network`](crate::Engine::on_network).
-    ///
-    /// `dependents` lists, for each system, the other systems whose use of it the run measures. A fault on the system's clients must
-    /// reach each of those. For example, cutting off an idle worker says nothing about the application beside it.
     #[must_use]
-    pub fn new(backend: SharedBackend, dependents: BTreeMap<String, Vec<String>>) -> Self {
+    pub fn new(backend: SharedBackend, applications: Vec<Application>) -> Self {
         Self {
             backend,
-            dependents: Arc::new(dependents),
+            applications: applications.into(),
             rules: Arc::default(),
             systems: Arc::default(),
         }
@@ -44,11 +61,6 @@ impl SharedNetwork {
     #[must_use]
     pub const fn backend(&self) -> &SharedBackend {
         &self.backend
-    }
-
-    /// Returns the systems that a fault on the clients of `system` must reach.
-    pub(crate) fn dependents(&self, system: &str) -> &[String] {
-        self.dependents.get(system).map_or(&[], Vec::as_slice)
     }
 
     pub(crate) fn join(&self, nodes: &Nodes) {

@@ -10,6 +10,7 @@ system:
   command: [python3, -m, http.server, "{port:client}"]
   env:
     DB_ADDRESSES: "{db.addresses:client}"  # IP:PORT of each node, with commas; `{db.hosts}` gives their host names
+    # Those are all nodes, whichever leads. The preset's guide in docs/systems/ gives its accounts; PostgreSQL's is `postgres`, without a password.
   ready: { tcp: client }
   client: http
 systems:

@@ -17,16 +17,13 @@ use firedrill_backend::{
     Backend, BackendError, Direction, Endpoint, LinkId, LinkRule, PROBE_BYTES_MAX, Plane, ProbeResult, SharedBackend,
     Traffic,
 };
-use firedrill_core::{
-    base::{Nanos, RunClock, lock, millis},
-    target::split_qualified,
-};
+use firedrill_core::base::{Nanos, RunClock, lock, millis};
 
 use self::{
     error::{LinkError, ProbeError},
     tally::Tally,
 };
-use crate::{SharedNetwork, evidence::Evidence};
+use crate::{Application, SharedNetwork, evidence::Evidence};
 
 /// Link rules by link and direction.
 pub type LinkRules = BTreeMap<(LinkId, Direction), LinkRule>;
@@ -52,8 +49,7 @@ pub(crate) struct Network {
     /// The system's name, if it shares the network. `active` then holds the rules of all systems, by qualified names.
     shared_as: Option<String>,
     active: Arc<Mutex<ActiveRules>>,
-    /// The other systems whose use of this one the run measures.
-    dependents: Vec<String>,
+    applications: Arc<[Application]>,
     /// By fault ID.
     tallies: Arc<Mutex<BTreeMap<String, BTreeMap<Part, Tally>>>>,
     client_traffic_required: Arc<AtomicBool>,
@@ -63,8 +59,8 @@ pub(crate) struct Network {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     All,
-    /// All links, except those from the dependent systems other than this one.
-    Dependent(String),
+    /// The links within and between the systems of this application.
+    Application(String),
     /// The links from the harness's own clients.
     Clients,
 }
@@ -80,9 +76,7 @@ impl Network {
             shared_as: shared.map(|it| it.1.to_owned()),
             active: shared.map(|it| Arc::clone(&it.0.rules)).unwrap_or_default(),
             tallies: Arc::default(),
-            dependents: shared
-                .map(|(network, name)| network.dependents(name).to_vec())
-                .unwrap_or_default(),
+            applications: shared.map(|it| Arc::clone(&it.0.applications)).unwrap_or_default(),
             client_traffic_required: Arc::default(),
         }
     }
@@ -108,17 +102,15 @@ impl Network {
     /// Returns the parts of `rules` that must each affect traffic.
     fn tallied(&self, rules: &LinkRules) -> Vec<(Part, LinkRules)> {
         let mut parts = vec![(Part::All, rules.clone())];
-        let is_from = |link: &LinkId, system: &str| match &link.from {
-            Endpoint::Node(node) => split_qualified(node).is_some_and(|it| it.1 == system),
-            Endpoint::Clients(_) => false,
-        };
-        for dependent in &self.dependents {
-            let is_own =
-                |link: &LinkId| link.plane == Plane::Client || self.shared_as.iter().any(|own| is_from(link, own));
+        for application in self.applications.iter() {
             let mut part = rules.clone();
-            part.retain(|(link, _), _| is_own(link) || is_from(link, dependent));
-            if part.len() < rules.len() && part.keys().any(|(link, _)| is_from(link, dependent)) {
-                parts.push((Part::Dependent(dependent.clone()), part));
+            part.retain(|(link, _), _| match &link.from {
+                Endpoint::Node(from) => application.has_node(from) && application.has_node(&link.to),
+                Endpoint::Clients(_) => application.has_node(&link.to),
+            });
+            // A fault that leaves the application's links alone is meant for other systems.
+            if !part.is_empty() && part.len() < rules.len() {
+                parts.push((Part::Application(application.name.clone()), part));
             }
         }
         let mut client = rules.clone();
@@ -188,8 +180,8 @@ impl Network {
             let problem = tally.problem()?;
             Some(match part {
                 Part::All => problem,
-                Part::Dependent(system) => format!(
-                    "on the links from `{system}` {problem}; to test only the other systems, name them, as in `partition: {{ groups: [worker, db] }}`"
+                Part::Application(system) => format!(
+                    "on the links of `{system}` and its dependencies {problem}; to test only the other systems, name them, as in `partition: {{ groups: [worker, db] }}`"
                 ),
                 Part::Clients => format!(
                     "on the client plane {problem}; your own client meets it only through `Cluster::client_address`, or `client_link` in gRPC"

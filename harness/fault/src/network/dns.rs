@@ -2,7 +2,6 @@
 
 use firedrill_backend::dns::{DnsAnswer, DnsFault};
 
-use super::move_name::is_node_of;
 use crate::prelude::*;
 
 /// Breaks the lookups of nodes' host names. Open connections are not affected. A client that firedrill gives an address
@@ -82,10 +81,12 @@ impl Injector for Dns {
             );
             return Ok(fault.nodes().seen_now("no lookup affected".to_owned()));
         }
-        // Lookups by the system's own nodes and clients count, but those by a worker do not stand in for the application's.
-        let is_own = |host: &str| target::split_qualified(host).is_none_or(|it| it.1 == fault.system().name());
-        let is_missed = |system: &&String| !hits.keys().any(|host| is_own(host) || is_node_of(host, system));
-        if let Some(system) = fault.shared.dependents().iter().find(is_missed) {
+        // A name without a system is that of the harness's own clients.
+        let has_met = |application: &crate::Application| {
+            hits.keys()
+                .any(|host| target::split_qualified(host).is_none() || application.has_node(host))
+        };
+        if let Some(system) = fault.shared.dependents().find(|it| !has_met(it)).map(|it| &it.name) {
             fault.record_inconclusive(&format!(
                 "had no effect on `{system}`, which did not look the names up; use them as host names, and overlap the fault with one \
                  that breaks connections, such as `reset`"

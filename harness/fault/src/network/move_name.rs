@@ -66,13 +66,11 @@ impl Injector for MoveName {
 pub(crate) fn unseen_move(shared: &Shared) -> Option<String> {
     let name = shared.nodes.system.name();
     let askers = shared.nodes.backend.name_server().ok()?.askers_since_move(name)?;
-    let has_asked = |system: &str| askers.iter().any(|it| is_node_of(it, system));
-    match shared.dependents().iter().find(|it| !has_asked(it)) {
-        Some(system) => Some(format!("`{system}` did not look up `{name}`")),
+    let is_dependent = |host: &&String| target::split_qualified(host).is_some_and(|it| it.1 != name);
+    let has_asked =
+        |application: &crate::Application| askers.iter().filter(is_dependent).any(|it| application.has_node(it));
+    match shared.dependents().find(|it| !has_asked(it)) {
+        Some(application) => Some(format!("`{}` did not look up `{name}`", application.name)),
         None => askers.is_empty().then(|| format!("nothing looked up `{name}`")),
     }
-}
-
-pub(super) fn is_node_of(host: &str, system: &str) -> bool {
-    target::split_qualified(host).is_some_and(|it| it.1 == system)
 }

@@ -48,12 +48,9 @@ pub(super) async fn shared_network(plan: &Plan, context: &RunContext) -> Result<
     let systems = Vec::from_iter(specs.iter().map(|it| it.name.as_str()).zip(commands));
     firedrill_system::prepare_network(backend.as_ref(), &systems, timeouts.max().unwrap_or_default()).await?;
     let names = specs.iter().map(|it| it.name.clone()).collect();
-    let dependents = specs
-        .iter()
-        .map(|it| (it.name.clone(), plan::measured_dependents(plan, &it.name)));
     Ok(Some(SharedNetwork::new(
         SharedBackend::new(backend, names),
-        dependents.collect(),
+        plan::applications(plan),
     )))
 }
 

@@ -192,7 +192,6 @@ mod tests {
         let refusal = |project: Option<&str>, compose: Option<&str>| {
             let system = SystemSpec {
                 depends_on: Vec::new(),
-                direct_dependencies: Vec::new(),
                 name: "main".to_owned(),
                 kind: SystemKind::Command(CommandSpec {
                     attach: [("web".to_owned(), 80)].into(),
@@ -223,7 +222,6 @@ mod tests {
         let is_allowed = |admin: &str| {
             let system = SystemSpec {
                 depends_on: Vec::new(),
-                direct_dependencies: Vec::new(),
                 name: "main".to_owned(),
                 kind: SystemKind::Command(CommandSpec {
                     nodes: [("n1".to_owned(), String::new())].into(),

@@ -107,26 +107,18 @@ pub(crate) fn on_shared_network(plan: &Plan) -> Vec<(&SystemSpec, &CommandSpec)>
     }
 }
 
-/// Returns the systems whose use of `dependency` the run measures: those with a load that name it in `depends_on`. If there are none,
-/// they are the systems in between, such as a proxy between the application and its database.
-pub(crate) fn measured_dependents(plan: &Plan, dependency: &str) -> Vec<String> {
-    let has_load = |system: &SystemSpec| {
-        entry_system(plan) == Some(&system.name) || plan.loads.iter().any(|it| it.system == system.name)
+/// Returns the systems that have a load, or may get one from their caller.
+pub(crate) fn applications(plan: &Plan) -> Vec<firedrill_fault::Application> {
+    let has_load = |name: &str| entry_system(plan) == Some(name) || plan.loads.iter().any(|it| it.system == name);
+    let application = |it: &SystemSpec| firedrill_fault::Application {
+        name: it.name.clone(),
+        depends_on: it.depends_on.clone(),
     };
-    let serves_load = |system: &SystemSpec| {
-        let mut loaded = plan.systems.iter().filter(|it| has_load(it));
-        loaded.any(|it| it.depends_on.contains(&system.name))
-    };
-    let select = |is_wanted: &dyn Fn(&SystemSpec) -> bool| {
-        let direct = plan
-            .systems
-            .iter()
-            .filter(|it| it.direct_dependencies.iter().any(|it| it == dependency));
-        Vec::from_iter(direct.filter(|it| is_wanted(it)).map(|it| it.name.clone()))
-    };
-    Some(select(&has_load))
-        .filter(|it| !it.is_empty())
-        .unwrap_or_else(|| select(&serves_load))
+    plan.systems
+        .iter()
+        .filter(|it| has_load(&it.name))
+        .map(application)
+        .collect()
 }
 
 /// Returns the name of the system that users reach, if there is one.

@@ -72,7 +72,6 @@ fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str
         },
         project: system.project.clone(),
         depends_on: scenario.dependencies_of(name).into_iter().map(str::to_owned).collect(),
-        direct_dependencies: system.depends_on.clone(),
     })
 }
 

@@ -108,7 +108,11 @@ fn kind_text(system: &SystemSpec) -> String {
             if let (Some(image), []) = (&spec.image, spec.command.as_slice()) {
                 return format!("command, {nodes} nodes{disk}, image {image}");
             }
-            format!("command, {nodes} nodes{disk}, `{}`", spec.command.join(" "))
+            let command = spec.command.join(" ");
+            match command.trim_end().split_once('\n') {
+                Some((first_line, _)) => format!("command, {nodes} nodes{disk}, `{first_line} …`"),
+                None => format!("command, {nodes} nodes{disk}, `{}`", command.trim_end()),
+            }
         }
     }
 }

@@ -220,7 +220,6 @@ mod tests {
         let message = |command: CommandSpec| {
             missing(&SystemSpec {
                 depends_on: Vec::new(),
-                direct_dependencies: Vec::new(),
                 name: "main".to_owned(),
                 kind: SystemKind::Command(command),
                 lifecycle: Default::default(),

@@ -34,9 +34,6 @@ pub struct SystemSpec {
     /// The systems that it depends on, directly or through others. They start before it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub depends_on: Vec<String>,
-    /// The systems that its own `depends_on` names.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub direct_dependencies: Vec<String>,
 }
 
 impl SystemSpec {

@@ -149,7 +149,7 @@ pub(super) fn traffic_of_a_worker_does_not_show_that_a_fault_reached_the_applica
         (
             "{db.n1.ip}",
             isolate("db.n2"),
-            Some("on the links from `main` had no effect"),
+            Some("of `main` and its dependencies had no effect"),
         ),
         (
             "{db.n1.ip}",
@@ -157,6 +157,11 @@ pub(super) fn traffic_of_a_worker_does_not_show_that_a_fault_reached_the_applica
             Some("`main` did not look up `db`"),
         ),
         ("{db.n1.ip}", dns.clone(), Some("had no effect on `main`")),
+        (
+            "{db.n1.ip}",
+            json!({ "at": "0s", "partition": { "groups": ["main", "worker", "db.n2"] }, "heal_after": "500ms" }),
+            Some("of `main` and its"),
+        ),
         ("{db.n1.ip}", isolate("db.n1"), None),
         ("db", dns, None),
     ] {
