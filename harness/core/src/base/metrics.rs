@@ -55,6 +55,12 @@ impl Metric {
     pub const fn name(self) -> &'static str {
         METRICS[self as usize].name
     }
+
+    /// Returns whether it is the length of one stage of a recovery.
+    #[must_use]
+    pub fn is_stage(self) -> bool {
+        (Self::DetectionStage..=Self::UnexplainedStage).contains(&self)
+    }
 }
 
 impl MetricDef {
@@ -66,6 +72,7 @@ impl MetricDef {
                 self.id,
                 Metric::Detect | Metric::Failover | Metric::ReplicaCatchUp | Metric::AllClear | Metric::Lost
             )
+            && !self.id.is_stage()
     }
 }
 
@@ -147,6 +154,20 @@ metrics! {
         "mean attempts per operation scheduled between the fault taking effect and its heal",
     LostUserSeconds "lost_user_seconds" Count Recovery
         "area between the goodput before and during the fault, in user-seconds",
+    DetectionStage "detection_stage" Millis Recovery
+        "part of `time_to_recover` until a node noticed the failure",
+    ElectionStage "election_stage" Millis Recovery
+        "part of `time_to_recover` from the detection until a new leader was ready",
+    RestartStage "restart_stage" Millis Recovery
+        "part of `time_to_recover` in which a node started again",
+    ReconnectStage "reconnect_stage" Millis Recovery
+        "part of `time_to_recover` until dependent systems or sessions were connected again",
+    BackoffStage "backoff_stage" Millis Recovery
+        "part of `time_to_recover` that the timeouts and the back-off of firedrill's own clients caused",
+    BacklogStage "backlog_stage" Millis Recovery
+        "part of `time_to_recover` in which the system worked off operations that had queued up",
+    UnexplainedStage "unexplained_stage" Millis Recovery
+        "part of `time_to_recover` for which there is no evidence",
     CutOverGap "cut_over_gap" Millis Operation
         "longest interval between two successes on the same shard while its owner changed",
     CutOverP99 "cut_over_p99" Millis Operation

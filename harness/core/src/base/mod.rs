@@ -9,6 +9,7 @@ mod exit;
 pub mod expr;
 mod id_set;
 mod lock;
+pub mod log_text;
 mod lookup;
 mod metrics;
 mod name;

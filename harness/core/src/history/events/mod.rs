@@ -1,6 +1,7 @@
 //! What a history can hold. Start reading at [`Event`].
 
 mod assertion;
+mod clues;
 mod custom;
 mod driver;
 mod error_code;
@@ -16,6 +17,7 @@ mod register;
 mod traffic;
 
 pub use assertion::NodeAssertions;
+pub use clues::{Connections, ErrorSample, LogLine};
 pub use custom::{
     ClientRead, Custom, CustomChange, CustomEvent, CustomNotice, CustomSubject, Family, Payload, PayloadType,
 };
