@@ -6,8 +6,10 @@
 
 mod capability;
 pub mod clock;
+mod coalesce;
 mod config;
 mod connect;
+mod connection_log;
 pub mod direct_links;
 pub mod disk;
 pub mod dns;
@@ -24,6 +26,7 @@ mod isolation;
 pub mod journal;
 mod link;
 pub mod link_net;
+mod log_lines;
 mod namespace;
 mod network;
 mod node;
@@ -60,6 +63,7 @@ pub use interfaces::{Commands, ExistingContainers, FuseDisks, Limits, Pids};
 pub use isolation::{Egress, IsolationSpec};
 pub use link::SLICES_PER_S;
 pub use link::{Direction, Endpoint, HalfProbe, LinkId, LinkRule, Plane, ProbeResult};
+pub use log_lines::{LogDirectory, LogFollower, LogScanner};
 pub use namespace::ClientNamespace;
 pub use network::{Links, MixedLinks, Network};
 pub use node::{

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::{self, BufRead as _, BufReader, Read, Seek as _, SeekFrom, Write as _},
+    io::{self, BufRead as _, BufReader, BufWriter, Read, Seek as _, SeekFrom, Write as _},
     path::{Path, PathBuf},
 };
 
@@ -73,12 +73,12 @@ impl NodeLog {
         prefix: Option<String>,
         ready: oneshot::Sender<String>,
     ) -> io::Result<()> {
-        let mut log = self.append()?;
+        let mut log = BufWriter::with_capacity(LINE_BYTES_MAX as usize, self.append()?);
         let mut watch = prefix.map(|prefix| (prefix, ready));
         std::thread::Builder::new()
             .name("node-output".to_owned())
             .spawn(move || {
-                let mut output = BufReader::new(output);
+                let mut output = BufReader::with_capacity(LINE_BYTES_MAX as usize, output);
                 let mut line = Vec::new();
                 loop {
                     line.clear();
@@ -88,9 +88,11 @@ impl NodeLog {
                     }
                     // Keep draining the output on write errors, so that a full disk does not block the node.
                     let _ = log.write_all(&line);
-                    let text = String::from_utf8_lossy(&line);
-                    if let Some((_, ready)) = watch.take_if(|(prefix, _)| text.starts_with(prefix.as_str())) {
-                        let _ = ready.send(text.trim_end().to_owned());
+                    if memchr::memchr(b'\n', output.buffer()).is_none() {
+                        let _ = log.flush();
+                    }
+                    if let Some((_, ready)) = watch.take_if(|(prefix, _)| line.starts_with(prefix.as_bytes())) {
+                        let _ = ready.send(String::from_utf8_lossy(&line).trim_end().to_owned());
                     }
                 }
             })?;

@@ -13,10 +13,12 @@ use std::{
 };
 
 use async_trait::async_trait;
+use firedrill_backend::LogScanner;
 use firedrill_backend::{
     Backend, BackendConfig, BackendError, Direction, HalfProbe, LinkId, LinkRule, Links, Network, NodeSignal, NodeSpec,
     PROBE_BYTES_MAX, Pids, Plane, ProbeResult, SignalEvidence, Started, TearDownReport, Traffic, clock::WallClocks,
 };
+use firedrill_core::history::Recorder;
 use firedrill_core::{
     base::{Nanos, RunClock, lock, virtual_time},
     history::{ProcessChange, ProcessEvent},
@@ -58,6 +60,7 @@ pub(crate) struct SimBackend {
     links: Mutex<BTreeMap<LinkId, Arc<Link>>>,
     events: broadcast::Sender<ProcessEvent>,
     is_closed: AtomicBool,
+    recorder: std::sync::OnceLock<Recorder>,
 }
 
 /// One start of a node.
@@ -175,6 +178,26 @@ impl Node {
     }
 }
 
+/// Writes a node's log to its file, and records its lines in virtual time.
+struct NodeLog {
+    file: File,
+    scanner: Option<LogScanner>,
+    clock: RunClock,
+}
+
+impl std::io::Write for NodeLog {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        if let Some(scanner) = &mut self.scanner {
+            scanner.scan(bytes, self.clock.now(), self.clock.now());
+        }
+        self.file.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.file.flush()
+    }
+}
+
 /// Dates log lines on the run clock.
 struct RunTime(RunClock);
 
@@ -207,6 +230,7 @@ impl SimBackend {
             links: Mutex::default(),
             events: broadcast::Sender::new(EVENTS_MAX),
             is_closed: AtomicBool::new(false),
+            recorder: std::sync::OnceLock::new(),
         })
     }
 
@@ -263,6 +287,10 @@ fn no_address() -> BackendError {
 
 #[async_trait]
 impl Backend for SimBackend {
+    fn record_to(&self, recorder: &Recorder) {
+        self.recorder.get_or_init(|| recorder.clone());
+    }
+
     fn name(&self) -> &'static str {
         INFO.name
     }
@@ -278,8 +306,16 @@ impl Backend for SimBackend {
         let path = self.config.logs.join(format!("{}.log", spec.name));
         let log = File::options().create(true).append(true).open(&path);
         let log = log.map_err(BackendError::os(&format!("open {}", path.display())))?;
+        let scanner = self
+            .recorder
+            .get()
+            .map(|it| LogScanner::of_run(&self.config.system, &spec.name, it));
         let log = tracing_subscriber::fmt()
-            .with_writer(log)
+            .with_writer(Mutex::new(NodeLog {
+                file: log,
+                scanner,
+                clock,
+            }))
             .with_ansi(false)
             .with_timer(RunTime(clock));
         let node = Arc::new(Node {

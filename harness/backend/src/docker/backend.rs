@@ -298,6 +298,10 @@ impl DockerBackend {
 
 #[async_trait]
 impl Backend for DockerBackend {
+    fn record_to(&self, recorder: &firedrill_core::history::Recorder) {
+        self.net.connections.record_to(recorder);
+    }
+
     fn name(&self) -> &'static str {
         super::INFO.name
     }

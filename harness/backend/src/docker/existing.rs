@@ -42,6 +42,7 @@ use crate::{
     info::CleanupReport,
     journal::JournalAction,
     link_net::LinkNet,
+    node_log::NodeLog,
     ready::{Probes, until_ready},
 };
 
@@ -69,6 +70,8 @@ pub(super) struct ExistingBackend {
     selected: Mutex<BTreeMap<String, String>>,
     /// One task per node, which follows its container through restarts that the run did not request.
     trackers: Mutex<JoinSet<()>>,
+    /// For each node, the task that copies its output to its log. Dropping a set ends its task.
+    outputs: Mutex<BTreeMap<String, JoinSet<()>>>,
     events: broadcast::Sender<ProcessEvent>,
     /// The Compose project started for the run, if any.
     project: tokio::sync::Mutex<Option<Project>>,
@@ -88,6 +91,7 @@ impl ExistingBackend {
             nodes: Mutex::default(),
             selected: Mutex::default(),
             trackers: Mutex::default(),
+            outputs: Mutex::default(),
             events: broadcast::Sender::new(EVENTS),
             project: tokio::sync::Mutex::default(),
             attached: Mutex::default(),
@@ -167,6 +171,25 @@ impl ExistingBackend {
         self.node_networks()
     }
 
+    /// Copies the output of a node that has just started to its log. What a container wrote before the run is left out.
+    async fn follow_output(&self, name: &str, container: ExternalContainer) {
+        let earlier = lock(&self.outputs).remove(name);
+        if let Some(mut earlier) = earlier {
+            earlier.shutdown().await;
+        }
+        let (log, is_own, mut task) = (
+            self.config.log(name),
+            self.project.lock().await.is_some(),
+            JoinSet::new(),
+        );
+        task.spawn(async move {
+            if let Err(error) = async { container.copy_output(&log?, is_own).await }.await {
+                tracing::warn!("failed to keep the output of a container: {error}");
+            }
+        });
+        lock(&self.outputs).insert(name.to_owned(), task);
+    }
+
     /// Returns the end of a node's log if its project is about to be removed, and otherwise a hint on where to find it.
     async fn log(&self, name: &str, container: &str) -> String {
         match self.project.lock().await.as_ref() {
@@ -188,6 +211,10 @@ impl ExistingBackend {
 
 #[async_trait]
 impl Backend for ExistingBackend {
+    fn record_to(&self, recorder: &firedrill_core::history::Recorder) {
+        self.net.connections.record_to(recorder);
+    }
+
     fn name(&self) -> &'static str {
         super::EXISTING.name
     }
@@ -218,11 +245,12 @@ impl Backend for ExistingBackend {
             node.external.start().await?;
         }
         let container = node.external.current().await?;
+        self.follow_output(&spec.name, node.external.clone()).await;
         let mut peer_links = self.peer_links.lock().await;
         peer_links.enforce(&self.node_networks(), self.config.clock).await?;
         drop(peer_links);
         node.apply_deferred_limits().await?;
-        // The output of an external container is not followed, so no readiness line ever arrives.
+        // The output of an external container is not searched, so no readiness line ever arrives.
         let (_silent, mut line) = oneshot::channel();
         let probes = Probes {
             dialer: &Dialer::default(),
@@ -279,11 +307,19 @@ impl Backend for ExistingBackend {
         let nodes = std::mem::take(&mut *lock(&self.nodes));
         *self.peer_links.lock().await = PeerLinks::default();
         let project = self.project.lock().await.take();
-        let mut left = Vec::new();
+        let (mut left, outputs) = (Vec::new(), std::mem::take(&mut *lock(&self.outputs)));
+        for mut task in outputs.into_values() {
+            task.shutdown().await;
+        }
         for (name, node) in nodes {
+            // A container that restarted by itself has output that was not followed.
             if project.is_some() {
                 let output = node.external.output().await;
-                if let Err(error) = self.config.log(&name).and_then(|log| log.append()?.write_all(&output)) {
+                let rest = |log: NodeLog| {
+                    log.append()?
+                        .write_all(output.get(log.len() as usize..).unwrap_or_default())
+                };
+                if let Err(error) = self.config.log(&name).and_then(rest) {
                     tracing::warn!("failed to keep the output of {name}: {error}");
                 }
             }

@@ -182,6 +182,25 @@ impl ExternalContainer {
         output
     }
 
+    /// Appends the container's output to `log` until it exits. With `whole`, `log` gets all output since the container was created,
+    /// except the part that it holds already.
+    pub(super) async fn copy_output(&self, log: &crate::node_log::NodeLog, whole: bool) -> std::io::Result<()> {
+        let (mut chunks, mut held) = match whole {
+            true => (
+                super::output::so_far_and_later(&self.docker, &self.id),
+                log.len() as usize,
+            ),
+            false => (super::output::from_now(&self.docker, &self.id), 0),
+        };
+        let mut file = log.append()?;
+        while let Some(Ok(chunk)) = tokio_stream::StreamExt::next(&mut chunks).await {
+            let bytes = chunk.into_bytes();
+            std::io::Write::write_all(&mut file, bytes.get(held..).unwrap_or_default())?;
+            held = held.saturating_sub(bytes.len());
+        }
+        Ok(())
+    }
+
     /// Returns how the container is shut down gracefully.
     pub fn stop_policy(&self) -> StopPolicy {
         self.now().container.stop_policy()

@@ -29,20 +29,25 @@ pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + S
 
 /// Returns all output of a container that was started once.
 pub(super) fn so_far_and_later(docker: &Docker, id: &str) -> Chunks {
-    logs(docker, id, true)
+    logs(docker, id, true, "all")
 }
 
 /// Returns the output of all starts of a container so far.
 pub(super) fn so_far(docker: &Docker, id: &str) -> Chunks {
-    logs(docker, id, false)
+    logs(docker, id, false, "all")
 }
 
-fn logs(docker: &Docker, id: &str, follow: bool) -> Chunks {
+/// Returns the output of a running container from now until it exits.
+pub(super) fn from_now(docker: &Docker, id: &str) -> Chunks {
+    logs(docker, id, true, "0")
+}
+
+fn logs(docker: &Docker, id: &str, follow: bool, tail: &str) -> Chunks {
     let options = LogsOptions {
         follow,
         stdout: true,
         stderr: true,
-        tail: "all".to_owned(),
+        tail: tail.to_owned(),
         ..LogsOptions::default()
     };
     Box::pin(docker.logs(id, Some(options)))

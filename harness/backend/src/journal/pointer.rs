@@ -75,6 +75,12 @@ impl StateDir {
         self.runs.with_file_name("tokens").join(address.to_string())
     }
 
+    /// Returns the file that tells other commands where the live cluster called `name` is served.
+    #[must_use]
+    pub fn cluster_file(&self, name: &str) -> PathBuf {
+        self.runs.with_file_name("clusters").join(name)
+    }
+
     /// Returns the user's state directory: `FIREDRILL_STATE_DIR`, else `$XDG_STATE_HOME/firedrill`, else
     /// `~/.local/state/firedrill`.
     ///

@@ -17,11 +17,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A handshake that takes this long has lost a SYN.
 const SLOW_HANDSHAKE: Duration = Duration::from_secs(1);
 
+/// Gets the time at which the proxy began to connect to the node, and whether that failed.
+pub(super) type OnDialled = dyn Fn(firedrill_core::base::Nanos, bool) + Send + Sync;
+
 /// The parts of a link that a connection uses.
 pub(super) struct Context<'a> {
     pub(super) halves: &'a [Half; 2],
     pub(super) upstream: SocketAddr,
     pub(super) dialer: &'a Dialer,
+    pub(super) on_dialled: Option<&'a OnDialled>,
     /// Whether the harness made the connection, so that it does not count as traffic.
     pub(super) is_probe: bool,
     pub(super) clock: RunClock,
@@ -46,7 +50,9 @@ pub(super) async fn serve(client: TcpStream, context: Context<'_>, mut resets: w
         return reset(&client);
     }
     let began = context.clock.now();
-    let Some(upstream) = dial(&context).await else {
+    let dialled = dial(&context).await;
+    context.on_dialled.inspect(|record| record(began, dialled.is_none()));
+    let Some(upstream) = dialled else {
         return reset(&client);
     };
     // A relay meets a cut in its own handshake instead.

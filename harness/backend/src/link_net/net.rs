@@ -21,6 +21,7 @@ use super::{
 use crate::{
     BackendError, Count, Direction, Effect, LinkId, LinkRule, Plane, ProbeResult, Traffic,
     connect::{Dialer, Shortcut},
+    connection_log::ConnectionLog,
 };
 
 /// Maximum nodes whose links all have proxies.
@@ -57,6 +58,7 @@ pub struct LinkNet {
     shortcuts: Mutex<Vec<Shortcut>>,
     /// A link that never has a rule. Probing it distinguishes a cut from a busy machine.
     control: Arc<Link>,
+    pub(crate) connections: Arc<ConnectionLog>,
     /// Dropped to end the thread.
     _stop: oneshot::Sender<()>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -109,6 +111,7 @@ impl LinkNet {
             shared_proxies: Mutex::default(),
             shortcuts: Mutex::default(),
             control,
+            connections: Arc::default(),
             _stop: stop,
             thread: Mutex::new(Some(thread)),
         })
@@ -158,6 +161,11 @@ impl LinkNet {
         }
         let upstream = (upstream, self.dialer(&id.to));
         let link = Link::open(id.to_string(), on, upstream, &self.runtime, self.clock, self.streams).await?;
+        if let crate::Endpoint::Node(from) = &id.from {
+            let (log, from, to, clock) = (Arc::clone(&self.connections), from.clone(), id.to.clone(), self.clock);
+            let record = move |began, refused| log.add(&from, &to, refused, (began, clock.now()));
+            link.on_dialled.get_or_init(|| Box::new(record));
+        }
         let address = link.address;
         lock(&self.links).insert(id, link);
         Ok(address)
@@ -416,6 +424,7 @@ impl LinkNet {
 
     /// Closes every link and its connections. Idempotent.
     pub async fn close(&self) {
+        self.connections.finish();
         self.close_shared_proxies();
         let links: Vec<Arc<Link>> = std::mem::take(&mut *lock(&self.links)).into_values().collect();
         let _ = self

@@ -59,6 +59,7 @@ impl SharedProxy {
                 halves: &<[Half; 2]>::default(),
                 upstream: self.upstream,
                 dialer: &self.dialer,
+                on_dialled: None,
                 is_probe: false,
                 clock: self.clock,
                 streams: self.streams,

@@ -60,8 +60,8 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
-    /// Creates the namespaces. Also returns the switch's packet socket. Blocks.
-    pub(crate) fn start(spec: &IsolationSpec, served: Served) -> io::Result<(Self, Socket)> {
+    /// Creates the namespaces. Also returns the packet sockets of [`wiring::build`]. Blocks.
+    pub(crate) fn start(spec: &IsolationSpec, served: Served) -> io::Result<(Self, Vec<Socket>)> {
         if spec.nodes.len() + spec.clients.len() > HOSTS_MAX {
             let limit = format!("a network can have at most {HOSTS_MAX} nodes and groups of clients");
             return Err(io::Error::other(limit));
@@ -75,9 +75,9 @@ impl Holder {
             channel: Mutex::new(channel),
             entries: Vec::new(),
         };
-        let mut switch;
-        (holder.entries, switch) = holder.call(&(spec, served))?;
-        Ok((holder, switch.remove(0)))
+        let sockets;
+        (holder.entries, sockets) = holder.call(&(spec, served))?;
+        Ok((holder, sockets))
     }
 
     /// Returns how a process on a host enters its namespaces.
@@ -170,7 +170,7 @@ fn create(
             .to("map the user into its namespace")?;
     }
     store_files(spec, served).to("mount a tmpfs")?;
-    let (switch, networks) = wiring::build(spec)?;
+    let (sockets, networks) = wiring::build(spec)?;
     *namespaces = networks;
     let mut entries = Vec::new();
     for (node, name) in spec.nodes.iter().chain(&spec.clients).enumerate() {
@@ -185,7 +185,7 @@ fn create(
         });
         namespaces.push(ipc);
     }
-    Ok((entries, vec![switch]))
+    Ok((entries, sockets))
 }
 
 /// Mounts a tmpfs that only the holder sees, with each node's files for /etc and its shared memory directory.

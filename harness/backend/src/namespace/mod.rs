@@ -26,6 +26,7 @@ mod connections;
 pub(crate) mod egress;
 mod entry;
 mod frame;
+mod handshakes;
 mod holder;
 pub(crate) mod names;
 mod netlink;

@@ -12,6 +12,7 @@ use std::{
 use firedrill_core::base::{Nanos, RngStreams, RunClock, lock};
 use futures_util::future::try_join_all;
 use tokio::{
+    io::unix::AsyncFd,
     net::{TcpSocket, UdpSocket},
     sync::mpsc,
     task::JoinSet,
@@ -24,6 +25,7 @@ use super::{
     egress,
     entry::NodeEntry,
     frame::{DNS_PORT, PROBE},
+    handshakes,
     holder::{Holder, SocketKind},
     names::{Served, resolver_files},
     netlink::{
@@ -38,6 +40,7 @@ use crate::{
     BackendError, Count, Direction, Effect, Endpoint, HalfProbe, IsolationSpec, LinkId, LinkRule, Plane, ProbeResult,
     Traffic,
     connect::Dialer,
+    connection_log::ConnectionLog,
     dns::{self, NameServer},
     helper::Context as _,
     shared::system_of,
@@ -85,6 +88,7 @@ impl Network {
     pub(crate) async fn start(
         spec: &IsolationSpec,
         names: &Arc<NameServer>,
+        connections: &Arc<ConnectionLog>,
         clock: RunClock,
         streams: RngStreams,
     ) -> io::Result<Self> {
@@ -95,10 +99,15 @@ impl Network {
         };
         names.set_nodes(&spec.nodes);
         let owned = spec.clone();
-        let (holder, socket) = tokio::task::spawn_blocking(move || Holder::start(&owned, served)).await??;
+        let (holder, mut sockets) = tokio::task::spawn_blocking(move || Holder::start(&owned, served)).await??;
         let (holder, count) = (Arc::new(holder), spec.nodes.len() as u8);
         let (mut netlink, mut relays) = (Vec::new(), JoinSet::new());
-        let groups = spec.clients.len() as u8;
+        let (groups, socket) = (spec.clients.len() as u8, sockets.remove(0));
+        if let Some(socket) = sockets.pop() {
+            // SAFETY: the socket owns its descriptor.
+            let (socket, log) = (unsafe { AsyncFd::register(socket) }?, Arc::clone(connections));
+            relays.spawn(handshakes::watch(socket, spec.nodes.clone(), log, clock));
+        }
         for host in 0..count + groups {
             netlink.push(Netlink(holder.socket(host, SocketKind::Netlink).await?));
         }

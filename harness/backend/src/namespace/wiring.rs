@@ -18,13 +18,14 @@ use nix::{
     libc,
     sched::{CloneFlags, setns, unshare},
 };
-use socket2::{Domain, SockAddr, SockAddrStorage, Socket, Type};
+use socket2::{Domain, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
 
 use super::{
     addresses::{self, GATEWAY, HostIndex, Mac, OUTSIDE, SWITCH_TABLE, diverted_mac, ip, ipv6, mac},
+    handshakes,
     netlink::{Device, Netlink},
 };
-use crate::{IsolationSpec, helper::Context as _};
+use crate::{IsolationSpec, helper::Context as _, shared::system_of};
 
 /// Index of a host's interface.
 pub(super) const ETH0: u32 = 100;
@@ -40,6 +41,8 @@ const SWITCH_BUFFER_BYTES: i32 = 32 << 20;
 /// From linux/if_packet.h.
 const PACKET_STATISTICS: i32 = 6;
 const PACKET_VNET_HDR: i32 = 15;
+const PACKET_IGNORE_OUTGOING: i32 = 23;
+const ALL_INTERFACES: u32 = 0;
 
 pub(crate) static HAS_IPV6: LazyLock<bool> = LazyLock::new(|| fs::exists("/proc/sys/net/ipv6").unwrap_or(false));
 
@@ -49,8 +52,8 @@ fn device(index: u32, name: impl Into<String>) -> Device {
 }
 
 /// Builds the network. The caller must be in the new, empty namespace that will hold the bridge. Returns the switch's
-/// packet socket and each host's network namespace.
-pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
+/// packet socket, followed by one for handshakes if there are several systems, and each host's network namespace.
+pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Vec<Socket>, Vec<File>)> {
     disable_ipv6();
     let (hub, hub_namespace) = (Netlink::open()?, File::open("/proc/self/ns/net")?);
     // Docker loads the module that passes bridged frames through the firewall, which only costs time here.
@@ -64,7 +67,11 @@ pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
     hub.disable_segmentation_offload(TO_SWITCH)?;
     hub.set_mtu(SWITCH, LOOPBACK_MTU)?;
     hub.set_mtu(TO_SWITCH, LOOPBACK_MTU)?;
-    let socket = packet_socket().to("open a packet socket")?;
+    let mut sockets = vec![packet_socket(SWITCH, None).to("open a packet socket")?];
+    if spec.nodes.iter().any(|it| system_of(it).is_some()) {
+        let filter = handshakes::filter(spec.nodes.len() as u32);
+        sockets.push(packet_socket(ALL_INTERFACES, Some(&filter)).to("watch the bridge")?);
+    }
 
     let mut namespaces = Vec::new();
     for host in (0..).take(spec.nodes.len() + spec.clients.len()) {
@@ -82,7 +89,7 @@ pub(super) fn build(spec: &IsolationSpec) -> io::Result<(Socket, Vec<File>)> {
     // A namespace lives only while something refers to it.
     setns(&hub_namespace, CloneFlags::CLONE_NEWNET)?;
     std::mem::forget(hub_namespace);
-    Ok((socket, namespaces))
+    Ok((sockets, namespaces))
 }
 
 /// Configures the current network namespace for `host`.
@@ -168,8 +175,9 @@ pub(super) fn take_overflows(socket: &Socket) -> u32 {
     received_and_dropped[1]
 }
 
-/// Opens a socket that sends and receives the frames of the switch's interface.
-fn packet_socket() -> io::Result<Socket> {
+/// Opens a socket that sends and receives the frames of an interface. With a `filter`, it receives only the matching frames that
+/// come in.
+fn packet_socket(interface: u32, filter: Option<&[SockFilter]>) -> io::Result<Socket> {
     let socket = Socket::new(Domain::PACKET, Type::from(libc::SOCK_RAW), None)?;
     let set = |level, option, value: i32| {
         // SAFETY: the pointer and length describe `value`, which outlives the call.
@@ -180,13 +188,18 @@ fn packet_socket() -> io::Result<Socket> {
     set(libc::SOL_PACKET, PACKET_VNET_HDR, 1)?;
     set(libc::SOL_SOCKET, libc::SO_RCVBUFFORCE, SWITCH_BUFFER_BYTES)
         .or_else(|_| set(libc::SOL_SOCKET, libc::SO_RCVBUF, SWITCH_BUFFER_BYTES))?;
+    if let Some(filter) = filter {
+        socket.attach_filter(filter)?;
+        // This only saves time. A kernel before 4.20 lacks it, and then each handshake is counted twice.
+        let _ = set(libc::SOL_PACKET, PACKET_IGNORE_OUTGOING, 1);
+    }
     let mut storage = SockAddrStorage::zeroed();
     // SAFETY: the storage is large enough for any address, and holds a `sockaddr_ll` of the given length afterwards.
     let address = unsafe {
         let link = storage.view_as::<libc::sockaddr_ll>();
         link.sll_family = libc::AF_PACKET as u16;
         link.sll_protocol = (libc::ETH_P_ALL as u16).to_be();
-        link.sll_ifindex = SWITCH.cast_signed();
+        link.sll_ifindex = interface.cast_signed();
         SockAddr::new(storage, size_of::<libc::sockaddr_ll>() as libc::socklen_t)
     };
     socket.bind(&address)?;

@@ -222,6 +222,7 @@ impl Backend for ProcessBackend {
 
     fn record_to(&self, recorder: &Recorder) {
         *lock(&self.assertions.recorder) = Some(recorder.clone());
+        self.net.connections.record_to(recorder);
     }
 
     async fn start(&self, node: &NodeSpec) -> Result<Started, BackendError> {
@@ -409,7 +410,14 @@ impl Network for ProcessBackend {
             self.net.watch_for_bypasses(move || bypass::scan(&supervisors(&nodes)));
             return Ok(());
         };
-        let network = namespace::Network::start(spec, &self.names, self.config.clock, self.config.streams).await;
+        let network = namespace::Network::start(
+            spec,
+            &self.names,
+            &self.net.connections,
+            self.config.clock,
+            self.config.streams,
+        )
+        .await;
         let network = network.map_err(BackendError::os("create the nodes' namespaces"))?;
         for node in &spec.nodes {
             self.net.set_dialer(node, network.dialer(node)?);
