@@ -152,7 +152,10 @@ impl Lease {
         let rows = self.session.client.query_typed(INSERT, &values).await;
         let rows = rows.map_err(|error| match error.code() {
             Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => Failure::Failed("not the primary".to_owned()),
-            Some(state) => Failure::Unknown(format!("SQLSTATE {}", state.code())),
+            Some(state) => {
+                let message = error.as_db_error().map_or("", |it| it.message());
+                Failure::Unknown(format!("SQLSTATE {}\n{message}", state.code()))
+            }
             None => Failure::Unknown("connection lost".to_owned()),
         })?;
         // A cancelled wait for a synchronous standby reports success, with only a warning.

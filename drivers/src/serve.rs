@@ -270,12 +270,13 @@ async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformRespo
         }
         _ => Err(Failure::Failed("unsupported kind of operation".to_owned())),
     };
-    let outcome;
-    (outcome, response.position, response.error) = match result {
+    let (outcome, error);
+    (outcome, response.position, error) = match result {
         Ok(position) => (Outcome::Ok, position, String::new()),
         Err(Failure::Failed(reason)) => (Outcome::Failed, None, reason),
         Err(Failure::Unknown(reason)) => (Outcome::Unknown, None, reason),
     };
+    (response.error, response.error_detail) = crate::system::split_reason(&error);
     response.set_outcome(outcome);
     response
 }
@@ -315,7 +316,7 @@ async fn attempt<S: System>(
     }
     let connection = match timeout_at(deadline, system.connect(address)).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return Err(Failure::Failed(connect_failure(&error))),
+        Ok(Err(error)) => return Err(Failure::Failed(format!("{}\n{error:#}", connect_failure(&error)))),
         Err(_) => return Err(Failure::Failed("timeout before sending".to_owned())),
     };
     let answer = match put.kind() {

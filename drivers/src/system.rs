@@ -88,6 +88,12 @@ pub enum Failure {
     Unknown(String),
 }
 
+/// Separates the short reason of a [`Failure`] from the full text, which follows on the next line if there is one.
+pub fn split_reason(text: &str) -> (String, String) {
+    let (reason, detail) = text.split_once('\n').unwrap_or((text, ""));
+    (reason.to_owned(), detail.to_owned())
+}
+
 /// The stream of consumed messages to firedrill.
 #[derive(Clone)]
 pub struct Sink {

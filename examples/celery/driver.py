@@ -21,7 +21,7 @@ async def call(node, method, body=b""):
     finally:
         writer.close()
     if not head.startswith(b"HTTP/1.0 200"):
-        raise ConnectionError
+        raise ConnectionError(text.decode())
     return text
 
 

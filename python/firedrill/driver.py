@@ -205,6 +205,11 @@ def _exit(status):
     os._exit(status)
 
 
+def _full_text(error):
+    """Returns the start of an error's message, as text that protobuf accepts."""
+    return str(error)[:1000].encode(errors="replace").decode()
+
+
 def _crash(error):
     traceback.print_exception(error)
     _exit(1)
@@ -441,7 +446,7 @@ class _Service(driver_pb2_grpc.DriverServicer):
                 fields = await self.perform(request, op)
                 outcome, reason = _Response.OUTCOME_OK, ""
             except Exception as error:
-                fields, (outcome, reason) = {}, self.classify(error)
+                fields, (outcome, reason) = {"error_detail": _full_text(error)}, self.classify(error)
             try:
                 answer(outcome, reason, node=op.node.name if self.driver.routes and op.node else "", **fields)
             except Exception as error:

@@ -385,7 +385,7 @@ fn acknowledgement(answer: Result<PublishAck, PublishError>) -> Result<u64, Fail
         // Status 503: nothing subscribes to the subject, so no server received the message.
         (PublishErrorKind::StreamNotFound, _) => Failure::Failed("no responders".to_owned()),
         (PublishErrorKind::MaxPayloadExceeded, _) => Failure::Failed("message too large".to_owned()),
-        (_, Some(refusal)) => Failure::Unknown(format!("JetStream error {}", refusal.error_code().0)),
+        (_, Some(refusal)) => Failure::Unknown(format!("JetStream error {}\n{refusal}", refusal.error_code().0)),
         (_, None) => Failure::Unknown("no acknowledgement".to_owned()),
     })
 }

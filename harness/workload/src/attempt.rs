@@ -11,6 +11,8 @@ pub struct CallFailure {
     pub definitely_failed: bool,
     /// A short stable reason, such as `NOT_LEADER` or `connection lost`.
     pub reason: String,
+    /// The full text behind `reason`, such as the body of an error response. The history keeps only samples of it.
+    pub detail: Option<Box<str>>,
     /// Whether a retry can help.
     pub retryable: bool,
     /// How long the system asked the client to wait before retrying.
@@ -24,6 +26,7 @@ impl CallFailure {
         Self {
             definitely_failed: true,
             reason: reason.into(),
+            detail: None,
             retryable: true,
             retry_after: None,
         }
@@ -45,6 +48,13 @@ impl CallFailure {
             retryable: false,
             ..Self::refused(reason)
         }
+    }
+
+    /// Adds the full text of the error, unless it says no more than the reason.
+    #[must_use]
+    pub fn with_detail(mut self, text: &str) -> Self {
+        self.detail = (!text.is_empty() && text != self.reason).then(|| text.into());
+        self
     }
 
     /// Returns the outcome to record in the history.

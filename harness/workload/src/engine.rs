@@ -30,6 +30,11 @@ use crate::{
     user_tracker::UserTracker,
 };
 
+/// The full text of each error is recorded at most this often.
+const ERROR_SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum errors whose full text is recorded in that time.
+const ERROR_SAMPLES_MAX: usize = 16;
+
 /// A scheduled operation.
 #[derive(Clone, Debug)]
 pub struct Intent {
@@ -116,6 +121,8 @@ pub struct Engine {
     stopping: AtomicBool,
     trace_ids: TraceIds,
     sampler: Mutex<Sampler>,
+    /// When a sample of each error was last recorded.
+    error_samples: Mutex<BTreeMap<String, Nanos>>,
 }
 
 /// Counts one operation as in flight until dropped.
@@ -161,6 +168,7 @@ impl Engine {
             system: system.to_owned(),
             trace_ids: TraceIds::of(recorder.header().unwrap_or(&Header::default())),
             sampler: Mutex::default(),
+            error_samples: Mutex::default(),
             recorder,
             clock,
             streams,
@@ -362,9 +370,27 @@ impl Engine {
             Err(failure) => {
                 operation.outcome = failure.outcome();
                 operation.error = Some(failure.reason.clone());
+                self.sample_error(failure, operation.done);
             }
         }
         self.recorder.record(Event::Op(operation));
+    }
+
+    /// Records the full text of an error, unless one with the same reason was recorded lately.
+    fn sample_error(&self, failure: &CallFailure, at: Nanos) {
+        let Some(detail) = &failure.detail else { return };
+        let mut samples = lock(&self.error_samples);
+        samples.retain(|_, last| at.since(*last) < ERROR_SAMPLE_INTERVAL);
+        if samples.len() < ERROR_SAMPLES_MAX && !samples.contains_key(&failure.reason) {
+            samples.insert(failure.reason.clone(), at);
+            self.recorder
+                .record(Event::custom(firedrill_core::history::ErrorSample {
+                    at,
+                    system: self.system.clone(),
+                    error: failure.reason.clone(),
+                    text: firedrill_core::base::log_text::printable(detail),
+                }));
+        }
     }
 
     /// Records all open attempts as unknown. Any that end later are not recorded again.

@@ -10,7 +10,6 @@ use firedrill_core::base::{RngStreams, RunClock};
 use firedrill_system::driver::{
     START_TIMEOUT,
     process::{DriverProcess, output_tail},
-    redact,
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
@@ -143,7 +142,7 @@ pub(crate) async fn open<N: Fn() -> Addresses + Send + Sync>(
             biased;
             received = receive => if let Err(status) = received {
                 // The driver fails with or without this explanation.
-                let _ = std::fs::write(&log, redact(status.message()));
+                let _ = std::fs::write(&log, firedrill_core::base::log_text::redact(status.message()));
             },
             () = renew => {}
             () = forward(&mut reader, &frames, |frame| frame) => {}

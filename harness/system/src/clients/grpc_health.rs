@@ -85,6 +85,6 @@ fn classify(status: &Status) -> CallFailure {
     match status.code() {
         // The node does not know the service, so a retry cannot help.
         Code::NotFound | Code::Unimplemented => CallFailure::rejected(format!("{:?}", status.code())),
-        code => CallFailure::unknown(format!("{code:?}")),
+        code => CallFailure::unknown(format!("{code:?}")).with_detail(status.message()),
     }
 }

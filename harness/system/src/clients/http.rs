@@ -15,6 +15,9 @@ use super::{
     http1::{Encoded, Http1, OpenResponse},
 };
 
+/// The most of the body of an error response that is kept as its text.
+const DETAIL_BYTES_MAX: usize = 1024;
+
 pub(super) struct Http {
     nodes: Vec<ClientNode>,
     /// The request for each node.
@@ -41,7 +44,7 @@ impl Http {
     /// Reads the body as far as needed, and judges the response. The outer error means that it was cut short.
     async fn judge(&self, mut open: OpenResponse, route: &Route) -> Result<Option<CallFailure>, CallFailure> {
         let (options, status) = (&self.options, open.head.status);
-        let failure = self.classify(status);
+        let mut failure = self.classify(status);
         let (mut body, is_stream) = (BodyCheck::new(options), options.stream == Some(true));
         if !open.has_arrived() {
             route.set_timeout_reason(&match is_stream {
@@ -51,11 +54,16 @@ impl Http {
                 }
             });
         }
-        let is_unreadable = body.has_conditions() && open.head.is_encoded;
+        let is_encoded = open.head.is_encoded;
+        let is_unreadable = body.has_conditions() && is_encoded;
         while !(is_stream && (failure.is_some() || is_unreadable || body.is_decided()))
             && let Some(chunk) = open.chunk().await?
         {
             body.feed(chunk);
+            if let Some(failed) = failure.take_if(|it| it.detail.is_none() && !is_encoded) {
+                failure =
+                    Some(failed.with_detail(&String::from_utf8_lossy(&chunk[..chunk.len().min(DETAIL_BYTES_MAX)])));
+            }
         }
         open.finish();
         let problem = match is_unreadable {

@@ -220,6 +220,7 @@ mod tests {
         let message = |command: CommandSpec| {
             missing(&SystemSpec {
                 depends_on: Vec::new(),
+                milestones: Default::default(),
                 name: "main".to_owned(),
                 kind: SystemKind::Command(command),
                 lifecycle: Default::default(),

@@ -1,18 +1,10 @@
 //! Passes credentials and TLS settings to a driver, and keeps the password out of what the driver reports.
 
-use std::sync::Mutex;
-
-use firedrill_core::base::lock;
+use firedrill_core::base::log_text;
 use firedrill_proto::firedrill::v1::{self as proto, ConfigureRequest, DriverFeatures};
 use serde::{Deserialize, Serialize};
 
 use crate::clients::TlsSpec;
-
-/// Replaces a password.
-const REDACTED: &str = "[redacted]";
-
-/// Every password that this process has given to a driver. They come from its environment, so the list stays short.
-static PASSWORDS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// The account that a driver logs in with.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
@@ -65,10 +57,7 @@ impl Access {
         };
         if let Some(credentials) = &self.credentials {
             let (username, password) = (credentials.username.clone(), credentials.password()?);
-            let mut known = lock(&PASSWORDS);
-            if !known.contains(&password) {
-                known.push(password.clone());
-            }
+            log_text::add_secret(&password);
             request.credentials = Some(proto::Credentials { username, password });
         }
         if let Some(tls) = &self.tls {
@@ -94,11 +83,4 @@ impl Access {
             None
         }
     }
-}
-
-/// Returns `text` without any password.
-#[must_use]
-pub fn redact(text: &str) -> String {
-    let hide = |text: String, password: &String| text.replace(password, REDACTED);
-    lock(&PASSWORDS).iter().fold(text.to_owned(), hide)
 }

@@ -168,10 +168,12 @@ impl Client {
                 pick.into_iter().for_each(|pick| pick.succeeded());
                 AttemptResult::ok(response, node)
             }
-            Outcome::Failed => AttemptResult::failed(CallFailure::refused(shorten(&response.error))),
-            Outcome::Unknown | Outcome::Unspecified => {
-                AttemptResult::failed(CallFailure::unknown(shorten(&response.error)))
-            }
+            Outcome::Failed => AttemptResult::failed(
+                CallFailure::refused(shorten(&response.error)).with_detail(&response.error_detail),
+            ),
+            Outcome::Unknown | Outcome::Unspecified => AttemptResult::failed(
+                CallFailure::unknown(shorten(&response.error)).with_detail(&response.error_detail),
+            ),
         }
     }
 }

@@ -53,7 +53,7 @@ use tonic::{
 };
 
 pub use self::{
-    access::{Access, Credentials, redact},
+    access::{Access, Credentials},
     settings::ClientSettings,
 };
 use self::{operations::Operations, process::DriverProcess};
@@ -217,7 +217,10 @@ fn driver_failed() -> CallFailure {
 }
 
 fn shorten(text: &str) -> String {
-    access::redact(text).chars().take(TEXT_MAX).collect()
+    firedrill_core::base::log_text::redact(text)
+        .chars()
+        .take(TEXT_MAX)
+        .collect()
 }
 
 impl Driver {
@@ -439,7 +442,7 @@ impl Driver {
             text: format!(
                 "driver {} of {system}: {}",
                 self.state.name,
-                access::redact(&self.features.description)
+                firedrill_core::base::log_text::redact(&self.features.description)
             ),
         }));
         let (mut from, mut longest) = (clock.now(), Duration::ZERO);

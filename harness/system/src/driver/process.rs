@@ -19,8 +19,8 @@ use nix::{
 };
 use tokio::sync::oneshot;
 
-use super::access::redact;
 use crate::executable::find_program;
+use firedrill_core::base::log_text::redact;
 
 /// A longer line of output is copied in pieces, in bytes.
 const LINE_MAX: u64 = 1 << 20;

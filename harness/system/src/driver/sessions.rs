@@ -54,9 +54,9 @@ impl Sessions {
         match self.holder(connection).state.operations.perform(request).await {
             Some(response) if response.outcome() == Outcome::Ok => Ok(()),
             Some(response) if response.outcome() == Outcome::Failed => {
-                Err(CallFailure::refused(shorten(&response.error)))
+                Err(CallFailure::refused(shorten(&response.error)).with_detail(&response.error_detail))
             }
-            Some(response) => Err(CallFailure::unknown(shorten(&response.error))),
+            Some(response) => Err(CallFailure::unknown(shorten(&response.error)).with_detail(&response.error_detail)),
             None => Err(driver_failed()),
         }
     }

@@ -297,6 +297,15 @@ impl CommandSpec {
         })
     }
 
+    /// Returns the name and value of each environment variable, also those of roles and releases.
+    pub fn variables(&self) -> impl Iterator<Item = (&String, &String)> {
+        let of_roles = self.roles.values().flat_map(|it| &it.env);
+        self.env
+            .iter()
+            .chain(of_roles)
+            .chain(self.releases.values().flat_map(|it| &it.env))
+    }
+
     /// Returns this spec with the command, environment and image of `node` on `release`.
     #[must_use]
     pub fn of_node(&self, node: &str, release: &str) -> Self {

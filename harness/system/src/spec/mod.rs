@@ -34,6 +34,9 @@ pub struct SystemSpec {
     /// The systems that it depends on, directly or through others. They start before it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub depends_on: Vec<String>,
+    /// The log lines that end the stages of a recovery.
+    #[serde(default, skip_serializing_if = "firedrill_core::plan::LogMilestones::is_empty")]
+    pub milestones: firedrill_core::plan::LogMilestones,
 }
 
 impl SystemSpec {

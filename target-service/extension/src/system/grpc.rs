@@ -161,6 +161,7 @@ pub(crate) fn failure(error: &CallError) -> CallFailure {
     CallFailure {
         definitely_failed: error.surely_not_done(),
         reason: error.code().to_owned(),
+        detail: None,
         retryable: error.may_retry(),
         retry_after: error.retry_after(),
     }

@@ -293,11 +293,12 @@ fn classify(status: &Status) -> CallFailure {
         return failure;
     }
     let reason: String = status.message().chars().take(REASON_MAX).collect();
-    match status.code() {
+    let failure = match status.code() {
         Code::ResourceExhausted => CallFailure::refused(reason),
         Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => CallFailure::rejected(reason),
         _ => CallFailure::unknown(reason),
-    }
+    };
+    failure.with_detail(status.message())
 }
 
 fn item(kv: &KeyValue) -> ReadItem {

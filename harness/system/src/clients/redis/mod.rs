@@ -119,7 +119,9 @@ impl Redis {
         let node = &self.nodes[place];
         route.set_node(&node.name);
         let result = match self.pool.call_for(route, node.address, args).await {
-            Ok(Value::ServerError(error)) => Err(classify(error.code())),
+            Ok(Value::ServerError(error)) => {
+                Err(classify(error.code()).with_detail(error.details().unwrap_or_default()))
+            }
             answered => answered,
         };
         // A non-retryable error is caused by the request, so it does not count against the primary.
