@@ -56,6 +56,21 @@ pub struct Finding {
     /// What the check left out, if a reader might assume that it did not.
     #[serde(skip)]
     pub warning: Option<String>,
+    /// The message that the earliest violation is about, if it was lost or duplicated.
+    #[serde(skip)]
+    pub message: Option<AffectedMessage>,
+}
+
+/// What is known about the sending of a lost or duplicated message. The fields are those of [`Item`](crate::window::Item).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "`Item` documents the fields")]
+pub struct AffectedMessage {
+    pub system: String,
+    pub item: u64,
+    pub sent: Nanos,
+    pub attempts: u32,
+    pub acked: Option<Nanos>,
+    pub acked_by: Option<String>,
 }
 
 /// When a check runs, and when its violations stand.
@@ -170,6 +185,7 @@ pub struct CheckAccumulator {
     assertions: u64,
     violated: u64,
     pub(crate) earliest: Option<(Nanos, String)>,
+    message: Option<AffectedMessage>,
     inconclusive: Option<String>,
     not_exercised: Option<String>,
     warning: Option<String>,
@@ -185,7 +201,23 @@ impl CheckAccumulator {
     pub fn violated(&mut self, at: Nanos, message: impl FnOnce() -> String) {
         self.violated += 1;
         if self.earliest.as_ref().is_none_or(|(earliest, _)| at < *earliest) {
-            self.earliest = Some((at, message()));
+            (self.earliest, self.message) = (Some((at, message())), None);
+        }
+    }
+
+    /// Like [`CheckAccumulator::violated`], for a violation that is about the message `item`. The run's result tells its story.
+    pub fn violated_by(&mut self, system: &SystemView, item: u64, at: Nanos, message: impl FnOnce() -> String) {
+        let is_earliest = self.earliest.as_ref().is_none_or(|(earliest, _)| at < *earliest);
+        self.violated(at, message);
+        if let Some(it) = is_earliest.then(|| system.item(item)).flatten() {
+            self.message = Some(AffectedMessage {
+                system: system.name.clone(),
+                item,
+                sent: it.sent,
+                attempts: it.attempts,
+                acked: it.acked,
+                acked_by: it.acked_by.map(|node| node.as_str().to_owned()),
+            });
         }
     }
 
@@ -232,6 +264,7 @@ impl CheckAccumulator {
             violated: self.violated,
             counterexample,
             warning: self.warning,
+            message: self.message.filter(|_| verdict == Verdict::Fail),
             reason: match verdict {
                 Verdict::NotExercised => Some(
                     self.not_exercised

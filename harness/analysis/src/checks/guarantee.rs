@@ -43,6 +43,7 @@ pub(crate) fn apply(system: &SystemView, requires: Option<Requirement>, finding:
         assertions: 0,
         violated,
         counterexample: None,
+        message: None,
         reason: Some(reason),
         ..finding
     }

@@ -45,7 +45,7 @@ pub mod testing;
 mod tests;
 mod validity;
 
-pub use checker::{CheckAccumulator, Checker, Finding, Monitor, Policy, Requirement, Verdict};
+pub use checker::{AffectedMessage, CheckAccumulator, Checker, Finding, Monitor, Policy, Requirement, Verdict};
 pub use durability::{
     delivery_status::{DeliveryIndex, DeliveryStatus},
     lost_acked::{DataLoss, LostAcked, lost_writes},

@@ -186,11 +186,11 @@ pub(crate) struct Metrics {
 impl Metrics {
     /// Returns the recovery metrics of each system. See [`recovery::analyze`] for `latency_margin`.
     pub(crate) fn recovery(&self, history: &History, latency_margin: Duration) -> BTreeMap<String, SystemRecovery> {
-        let of_system = |(name, samples): (&String, _)| {
-            (
-                name.clone(),
-                recovery::analyze(history, &history.systems[name], samples, latency_margin),
-            )
+        let of_system = |(name, samples): (&String, &RecoverySamples)| {
+            let system = &history.systems[name];
+            let mut found = recovery::analyze(history, system, samples, latency_margin);
+            recovery::add_stages(history, system, (&self.series[name], &samples.harness_lag), &mut found);
+            (name.clone(), found)
         };
         self.samples.iter().map(of_system).collect()
     }

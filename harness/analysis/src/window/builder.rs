@@ -296,6 +296,9 @@ impl HistoryBuilder {
             Event::Read(read) => self.add_read(read, observer),
             Event::Custom(event) => {
                 let (system, _) = self.system(event.system());
+                if system.clues.add(event) {
+                    return;
+                }
                 system.custom.push(event.clone());
                 system
                     .driver_delays
@@ -416,6 +419,7 @@ impl HistoryBuilder {
 
     fn add_attempt(&mut self, event: &Operation, observer: &mut Observer<'_>) {
         let (system, feed) = self.system(&event.system);
+        system.clues.add_attempt(event);
         match event.subject {
             Subject::Item { item, .. } if feed.queue.abandoned.contains(item) => {
                 system.late_write.get_or_insert(item);

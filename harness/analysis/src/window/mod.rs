@@ -11,6 +11,7 @@
 
 mod audit;
 mod builder;
+mod clues;
 mod copies;
 mod counts;
 mod deliveries;
@@ -37,6 +38,7 @@ mod watermark;
 
 pub use audit::Totals;
 pub use builder::{HistoryBuilder, Observer};
+pub use clues::{Clues, FailurePeriod};
 pub use copies::CopyDefect;
 pub use deliveries::{Arrival, ArrivedItem, Delivery, Device, Stream};
 pub use extension::{HistoryExtension, RegisteredExtension};

@@ -81,6 +81,8 @@ pub struct SystemView {
     pub notifications: Vec<Notification>,
     /// The events that extensions define, sorted by start time.
     pub custom: Vec<Custom<dyn CustomEvent>>,
+    /// What may explain its outages. These events are not in `custom`.
+    pub clues: super::Clues,
     /// The devices, by [`Device::index`].
     pub devices: Vec<Device>,
     /// What each device received of each log.

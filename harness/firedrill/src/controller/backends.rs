@@ -3,14 +3,25 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
-use firedrill_backend::{self as backend, Backend, BackendConfig, Capability, SharedBackend, Supervised};
+use firedrill_backend::{
+    self as backend, Backend, BackendConfig, Capability, LogDirectory, LogFollower, NodeKind, SharedBackend, Supervised,
+};
+use firedrill_core::base::log_text;
 use firedrill_fault::SharedNetwork;
 use firedrill_system::{CommandSpec, SystemSpec};
 
 use super::{deployment::RunContext, error::Halt};
 use crate::plan::{self, Plan};
+
+/// How long a line may take from a container to the harness.
+const ENGINE_LOG_DELAY: Duration = Duration::from_millis(50);
+/// The same for a pod. The kubelet reads a log file at least once a second.
+const KUBELET_LOG_DELAY: Duration = Duration::from_secs(1);
+/// Hiding a shorter value, such as `true`, would garble unrelated text.
+const SECRET_BYTES_MIN: usize = 6;
 
 /// Returns the backend on which the nodes of one system run: its view of `network`, or else a new one.
 pub(super) async fn backend_of(
@@ -86,4 +97,33 @@ async fn start_backend(plan: &Plan, systems: &[&SystemSpec], context: &RunContex
         backend.name_server()?.enable();
     }
     Ok(backend)
+}
+
+/// Starts to record the lines of all logs of the run. Returns `None` in virtual time, where a thread has no place.
+pub(super) fn follow_logs(plan: &Plan, context: &RunContext) -> Result<Option<LogFollower>, Halt> {
+    let delay = match backend::node_kind(&plan.backend) {
+        Some(NodeKind::Processes) => Duration::ZERO,
+        Some(NodeKind::Containers | NodeKind::ExistingContainers) => ENGINE_LOG_DELAY,
+        Some(NodeKind::Pods) => KUBELET_LOG_DELAY,
+        Some(NodeKind::Simulated { .. }) | None => return Ok(None),
+    };
+    let mut directories = Vec::new();
+    for spec in &plan.systems {
+        let (system, path, milestones) = (spec.name.clone(), logs_of(&spec.name, context), spec.milestones.clone());
+        create_dir(&path)?;
+        directories.push(LogDirectory {
+            system,
+            path,
+            milestones,
+            delay,
+        });
+        let variables = spec.command().into_iter().flat_map(CommandSpec::variables);
+        let secrets =
+            variables.filter(|(name, value)| log_text::is_secret_name(name) && value.len() >= SECRET_BYTES_MIN);
+        secrets.for_each(|(_, value)| log_text::add_secret(value));
+    }
+    let follower = LogFollower::start(directories, context.recorder.clone(), context.clock);
+    follower
+        .map(Some)
+        .map_err(|error| Halt::Failed(format!("failed to follow the nodes' logs: {error}")))
 }

@@ -50,6 +50,8 @@ struct State {
     load: Load,
     stage: Stage,
     expired: bool,
+    /// The id and the YAML of each step that the caller has injected.
+    steps: Vec<(String, String)>,
 }
 
 /// The controller's side of a leased cluster.
@@ -83,6 +85,7 @@ impl Cluster {
                 load,
                 stage: Stage::Open,
                 expired: false,
+                steps: Vec::new(),
             }),
             calls: watch::Sender::new(0),
         });
@@ -256,6 +259,16 @@ impl ClusterGuard {
             return Err(RunError::WrongPhase(reason.to_owned()));
         }
         Ok(self.0.run.feed().outcome().await)
+    }
+
+    /// Returns the id and the YAML of each step that the caller has injected, in the order of their confirmation.
+    #[must_use]
+    pub fn injected_steps(&self) -> Vec<(String, String)> {
+        lock(&self.0.state).steps.clone()
+    }
+
+    pub(super) fn add_step(&self, id: &str, yaml: &str) {
+        lock(&self.0.state).steps.push((id.to_owned(), yaml.to_owned()));
     }
 
     /// Prepares for a fault, after which no load can start.

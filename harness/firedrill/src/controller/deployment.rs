@@ -30,6 +30,7 @@ use super::{
     backends::{backend_of, create_dir},
     error::Halt,
     load_share::{self, LoadShare},
+    nodes::LatestProcesses,
     observer::{POLL_INTERVAL, StatusCache, observe},
 };
 use crate::plan::{self, Plan};
@@ -69,6 +70,7 @@ pub(super) struct Deployment {
     status_interval: Duration,
     context: RunContext,
     pub(super) statuses: StatusCache,
+    pub(super) latest_processes: LatestProcesses,
     /// Node starts in progress.
     starting: JoinSet<Result<(), Halt>>,
     observers: JoinSet<()>,
@@ -96,7 +98,9 @@ impl Deployment {
         if plan::shifts_clocks(plan, &spec.name) {
             backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
         }
+        let latest_processes = LatestProcesses::default();
         let processes = tokio::spawn(record_processes(
+            Arc::clone(&latest_processes),
             Arc::clone(&backend),
             spec.name.clone(),
             context.clone(),
@@ -148,6 +152,7 @@ impl Deployment {
                 .map_or(POLL_INTERVAL * calls_per_poll, Duration::from),
             context,
             statuses: StatusCache::default(),
+            latest_processes,
             starting: JoinSet::new(),
             observers: JoinSet::new(),
             stop_observing: watch::Sender::new(false),
@@ -492,13 +497,16 @@ pub(super) fn lease_of(plan: &Plan) -> Duration {
     LEASE + Duration::from_millis(plan.steps_end_ms())
 }
 
-async fn record_processes(backend: Arc<dyn Backend>, system: String, context: RunContext) {
+async fn record_processes(latest: LatestProcesses, backend: Arc<dyn Backend>, system: String, context: RunContext) {
     let mut events = backend.process_events();
     drop(backend);
     loop {
         match events.recv().await {
             Ok(event) if event.system != system => {}
-            Ok(event) => context.recorder.record(Event::Process(event)),
+            Ok(event) => {
+                firedrill_core::base::lock(&latest).insert(event.node.clone(), event.clone());
+                context.recorder.record(Event::Process(event));
+            }
             Err(RecvError::Closed) => return,
             Err(RecvError::Lagged(missed)) => context.note(
                 HarnessKind::Failure,

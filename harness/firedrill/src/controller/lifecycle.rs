@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 
 use super::{
     analysis::{AnalysisError, LiveAnalysis},
-    backends::shared_network,
+    backends::{follow_logs, shared_network},
     catch_panic::catch_panic,
     deployment::{Deployment, RunContext},
     error::Halt,
@@ -165,6 +165,7 @@ async fn run_to_completion(launch: Launch, execute: RunBody) -> RunOutcome {
         recorder: recorder.clone(),
         fail_fast,
         deployments: Vec::new(),
+        log_follower: None,
         channels,
         driver,
         #[cfg(feature = "otlp")]
@@ -329,6 +330,7 @@ impl Run {
 
     /// Lays out all systems. `program` overrides the executable of embedded nodes.
     pub(super) async fn lay_out(&mut self, context: &RunContext, mut program: Option<PathBuf>) -> Result<(), Halt> {
+        self.log_follower = follow_logs(&self.plan, context)?;
         // Starting a Compose project can take minutes, so it must be interruptible.
         let network = self
             .channels
@@ -382,6 +384,8 @@ impl Run {
         }
         // Failed heals are already in the history, with their evidence.
         self.heal_all().await;
+        // What the nodes write while they are shut down explains nothing.
+        self.log_follower = None;
         self.enter(Phase::TearDown);
         for deployment in &mut self.deployments {
             deployment.stop_clients().await;

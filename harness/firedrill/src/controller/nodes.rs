@@ -4,12 +4,15 @@ use std::{net::SocketAddr, sync::Arc};
 
 use firedrill_core::{
     base::RunClock,
-    history::{Event, HarnessEvent, HarnessKind, NodeStatus, Recorder},
+    history::{Event, HarnessEvent, HarnessKind, NodeStatus, ProcessEvent, Recorder},
     target::{NodeName, split_qualified},
 };
 use firedrill_workload::caller::CallerLog;
 
 use super::observer::StatusCache;
+
+/// The latest process event of each node of one system.
+pub(super) type LatestProcesses = Arc<std::sync::Mutex<std::collections::BTreeMap<String, ProcessEvent>>>;
 
 /// A node of a running cluster.
 #[derive(Clone, Debug)]
@@ -26,12 +29,14 @@ pub struct NodeInfo {
     pub client_link: Option<SocketAddr>,
     /// Its answer to the latest poll. `None` if it gave none, or its system reports no status.
     pub status: Option<NodeStatus>,
+    /// The latest change of its process. `None` if it was never started.
+    pub process: Option<ProcessEvent>,
 }
 
 /// The parts of a run that its driver uses directly, without waiting for the run's task.
 #[derive(Debug)]
 pub(super) struct ClusterView {
-    pub(super) nodes: Vec<(NodeInfo, StatusCache)>,
+    pub(super) nodes: Vec<(NodeInfo, StatusCache, LatestProcesses)>,
     pub(super) clock: RunClock,
     pub(super) recorder: Recorder,
     /// `None` if it is not known which of several systems users reach.
@@ -40,11 +45,13 @@ pub(super) struct ClusterView {
 
 impl ClusterView {
     pub(super) fn nodes(&self) -> Vec<NodeInfo> {
-        let current = |(node, statuses): &(NodeInfo, StatusCache)| NodeInfo {
-            status: statuses
-                .snapshot()
-                .remove(split_qualified(&node.name).map_or(&*node.name, |it| it.0)),
-            ..node.clone()
+        let current = |(node, statuses, processes): &(NodeInfo, StatusCache, LatestProcesses)| {
+            let name = split_qualified(&node.name).map_or(&*node.name, |it| it.0);
+            NodeInfo {
+                status: statuses.snapshot().remove(name),
+                process: firedrill_core::base::lock(processes).get(name).cloned(),
+                ..node.clone()
+            }
         };
         self.nodes.iter().map(current).collect()
     }

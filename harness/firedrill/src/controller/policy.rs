@@ -192,6 +192,7 @@ mod tests {
         let refusal = |project: Option<&str>, compose: Option<&str>| {
             let system = SystemSpec {
                 depends_on: Vec::new(),
+                milestones: Default::default(),
                 name: "main".to_owned(),
                 kind: SystemKind::Command(CommandSpec {
                     attach: [("web".to_owned(), 80)].into(),
@@ -222,6 +223,7 @@ mod tests {
         let is_allowed = |admin: &str| {
             let system = SystemSpec {
                 depends_on: Vec::new(),
+                milestones: Default::default(),
                 name: "main".to_owned(),
                 kind: SystemKind::Command(CommandSpec {
                     nodes: [("n1".to_owned(), String::new())].into(),

@@ -129,6 +129,7 @@ pub(super) struct Run {
     /// Whether the first violation ends the steps and the load.
     pub(super) fail_fast: bool,
     pub(super) deployments: Vec<Deployment>,
+    pub(super) log_follower: Option<firedrill_backend::LogFollower>,
     pub(super) channels: RunChannels,
     /// Set if test code drives the run. Taken when the sequence starts.
     pub(super) driver: Option<ManualDriver>,

@@ -55,6 +55,8 @@ pub struct StartRequest {
     pub keep_data: bool,
     /// Whether the first violation ends the steps and the load. The run then heals, reads back and fails.
     pub fail_fast: bool,
+    /// For a cluster, how its reports say that it can be repeated. By default, they name a test.
+    pub reproduce: Option<String>,
     /// The Kubernetes namespace of `pods` that name none.
     pub namespace: Option<String>,
 }
@@ -153,7 +155,8 @@ impl Controller {
         let mut plan = self.plan(&request, Driver::Caller)?;
         handle::check_real_time(&plan)?;
         // The scenario alone does not reproduce the run.
-        plan.command = Some(format!("run the test `{}` again", plan.scenario));
+        let again = || format!("run the test `{}` again", plan.scenario);
+        plan.command = Some(request.reproduce.clone().unwrap_or_else(again));
         self.launch(plan, request, |launch, controls| {
             let plan = launch.plan.clone();
             Some(Cluster::start(
@@ -336,16 +339,19 @@ impl Controller {
         if let Some(policy) = &self.policy {
             policy.check_fault(&step.fault)?;
         }
-        if let Some(cluster) = self.hold(id)? {
+        let cluster = self.hold(id)?;
+        if let Some(cluster) = &cluster {
             cluster.admit_fault().await?;
         }
-        self.command(id, |reply| Command::Inject {
+        let injected = self.command(id, |reply| Command::Inject {
             spec: Box::new(step.fault),
             system: step.system,
             lease,
             reply,
-        })
-        .await
+        });
+        let injected = injected.await?;
+        cluster.inspect(|it| it.add_step(&injected.id, step_yaml));
+        Ok(injected)
     }
 
     /// Heals one fault of a run, or all of them, and returns the IDs of the healed faults.

@@ -33,8 +33,13 @@ pub(super) async fn cluster_view(run: &mut Run) -> Result<ClusterView, Halt> {
                 endpoints,
                 client_link: system.endpoints().client_links().addresses.remove(&node.name),
                 status: None,
+                process: None,
             };
-            nodes.push((info, deployment.statuses.clone()));
+            nodes.push((
+                info,
+                deployment.statuses.clone(),
+                Arc::clone(&deployment.latest_processes),
+            ));
         }
     }
     let (clock, recorder) = (run.clock, run.recorder.clone());

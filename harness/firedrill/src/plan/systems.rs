@@ -72,6 +72,7 @@ fn plan_system(scenario: &Scenario, name: &str, system: &SystemEntry, path: &str
         },
         project: system.project.clone(),
         depends_on: scenario.dependencies_of(name).into_iter().map(str::to_owned).collect(),
+        milestones: system.milestones.clone().unwrap_or_default(),
     })
 }
 

@@ -73,6 +73,9 @@ pub struct SystemEntry {
     /// What this system promises to survive, if that differs from the scenario's `fault_model`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault_model: Option<FaultModel>,
+    /// The log lines that end each stage of a recovery, such as `{ election: [became leader] }`. Defaults to none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub milestones: Option<firedrill_core::plan::LogMilestones>,
     /// The keys of its kind.
     #[serde(flatten)]
     own: KindKeys,
@@ -94,6 +97,7 @@ const COMMON_KEYS: &[&str] = &[
     "tear_down_timeout",
     "depends_on",
     "fault_model",
+    "milestones",
 ];
 
 impl SystemEntry {

@@ -24,7 +24,10 @@ use std::{
 
 use firedrill::{
     analysis::{
-        metrics::{Measurement, recovery::Row},
+        metrics::{
+            Measurement,
+            recovery::{Row, StageKind},
+        },
         verdict::{BudgetVerdict, RunResult},
     },
     base::lock,
@@ -196,6 +199,61 @@ impl Run {
         }
     }
 
+    /// The stages add up to the time to recover, and each named one ends when the target took that step.
+    fn check_stages(&self, problems: &mut Vec<String>) {
+        let (script, log) = (&self.script, &self.log);
+        let elections = Vec::from_iter(
+            script
+                .faults
+                .iter()
+                .zip(&log.injected)
+                .filter_map(|(it, at)| Some((it.election?, *at))),
+        );
+        for (index, fault) in script.faults.iter().enumerate() {
+            for row in self.results.rows.iter().filter(|row| row.fault == fault_id(index)) {
+                let (name, stages) = (format!("{}[{}]", row.class, row.fault), &row.stages);
+                let sum: f64 = stages.iter().map(|it| it.to_ms - it.from_ms).sum();
+                let adds_up = row
+                    .time_to_recover_ms
+                    .value()
+                    .is_none_or(|whole| (sum - whole).abs() < 0.01);
+                problems.extend((!adds_up).then(|| format!("the stages of {name} add up to {sum}")));
+                for stage in stages {
+                    let steps = match stage.kind {
+                        StageKind::Detection => Vec::from_iter(elections.iter().map(|(it, at)| at + it.detect)),
+                        StageKind::Election | StageKind::Failover => {
+                            elections.iter().map(|(it, at)| at + it.failover).collect()
+                        }
+                        StageKind::Fault => log.healed.clone(),
+                        StageKind::Backlog
+                            if script.faults.iter().any(|it| matches!(it.effect, Effect::Backlog(_))) =>
+                        {
+                            continue;
+                        }
+                        StageKind::Served | StageKind::Unexplained => continue,
+                        // The target has no processes, dependants or sessions, and the fault names none of its nodes.
+                        StageKind::Backlog | StageKind::Restart | StageKind::Reconnect | StageKind::Backoff => {
+                            Vec::new()
+                        }
+                    };
+                    let [low, high] = stage.end_interval_ms.map(|ms| log.injected[index] + ms);
+                    let is_true = steps.iter().any(|at| (low - 1.0..=high + 1.0).contains(at));
+                    problems.extend(
+                        (!is_true).then(|| format!("{name} has {stage:?}, but the target's steps are at {steps:?}")),
+                    );
+                }
+                // An election in the middle of an unbroken outage must be found.
+                let is_unbroken = stages.iter().all(|it| it.kind != StageKind::Served);
+                let has_election = stages
+                    .iter()
+                    .any(|it| matches!(it.kind, StageKind::Election | StageKind::Failover));
+                let is_missed =
+                    is_unbroken && !has_election && fault.election.is_some_and(|it| it.failover + 1000.0 < sum);
+                problems.extend(is_missed.then(|| format!("{name} lacks its election: {stages:?}")));
+            }
+        }
+    }
+
     /// The SLO's success ratio and the number of lost writes are those in the target's log.
     fn check_counts(&self, problems: &mut Vec<String>) {
         let (served, from) = (&self.log.served, self.log.injected[0]);
@@ -329,6 +387,7 @@ async fn check_seeds(first: usize) {
             run.check_details(&mut problems);
             check_relations(&run.results.rows, run.script.limit(), &mut problems);
             run.check_dependency(&mut problems);
+            run.check_stages(&mut problems);
             run.check_counts(&mut problems);
             run.check_load(&mut problems);
             run.check_verdict(&mut problems);

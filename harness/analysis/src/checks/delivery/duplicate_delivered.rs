@@ -31,7 +31,7 @@ impl Checker for DuplicateDelivered {
             };
             tally.add_assertions(1);
             if let Some(earlier) = earlier {
-                tally.violated(seen_item.at, || {
+                tally.violated_by(system, item, seen_item.at, || {
                     format!(
                         "{} was delivered to {} at {} and again at {} (sequence {})",
                         describe::message_by_id(system, item),

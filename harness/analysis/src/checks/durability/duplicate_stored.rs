@@ -69,7 +69,7 @@ fn monitor(of_retried: bool) -> Monitor {
         let mut compare = |item, at, first: (&Name, u64), found: (&Name, u64), is_repeat: bool| {
             tally.add_assertions(1);
             if first != found || is_repeat {
-                tally.violated(at, || {
+                tally.violated_by(system, item, at, || {
                     let message = describe::message_by_id(system, item);
                     match first == found {
                         true => format!("{message} is twice in one read, at {}/{}", found.0, found.1),

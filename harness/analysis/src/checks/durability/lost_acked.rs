@@ -171,7 +171,7 @@ fn check_final_reads(history: &History, system: &SystemView, tally: &mut CheckAc
         if system.has_consumer() && item.acked.is_none() && item.known_committed_at() > read.began {
             unchecked += 1;
         } else if !system.is_stored(item.item) {
-            tally.violated(item.known_committed_at(), || {
+            tally.violated_by(system, item.item, item.known_committed_at(), || {
                 let location = location(item, read);
                 let shard = item.shard.as_str();
                 let describe_replicas = || ReplicaAgreement::of(history, system, shard).report();
@@ -236,7 +236,7 @@ fn check_deliveries(history: &History, system: &SystemView, tally: &mut CheckAcc
         let (item, status) = (delivery.item, index.status(delivery));
         let device = || describe::device(delivery.user, delivery.device);
         if status.is_missing() {
-            tally.violated(item.known_committed_at(), || {
+            tally.violated_by(system, item.item, item.known_committed_at(), || {
                 let message = describe::message(&item);
                 format!("{message} was never delivered to {}: {}", device(), status.describe())
             });

@@ -78,6 +78,12 @@ pub struct Row {
     pub time_to_recover_at_ms: BTreeMap<String, Measurement>,
     /// The distribution of each client's longest latency.
     pub client_gap_ms: Option<ClientGaps>,
+    /// The consecutive parts of `time_to_recover_ms`. Only the rows of single faults over all clients have them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stages: Vec<super::stage::Stage>,
+    /// The total length of each kind of stage that a budget can name.
+    #[serde(skip)]
+    pub stage_totals_ms: BTreeMap<Metric, Measurement>,
 }
 
 fn times(row: &Row) -> [(&'static str, &Measurement); 14] {
@@ -147,7 +153,7 @@ impl Row {
 
     /// Returns a metric, or `None` if it is not a recovery metric.
     #[must_use]
-    pub const fn measurement(&self, metric: Metric) -> Option<&Measurement> {
+    pub fn measurement(&self, metric: Metric) -> Option<&Measurement> {
         Some(match metric {
             Metric::TimeToImpact => &self.time_to_impact_ms,
             Metric::Detect => &self.detect_ms,
@@ -168,6 +174,7 @@ impl Row {
             Metric::LostUserSeconds => &self.lost_user_seconds,
             Metric::Goodput => &self.goodput,
             Metric::Amplification => &self.amplification,
+            _ if metric.is_stage() => self.stage_totals_ms.get(&metric).unwrap_or(&Measurement::None),
             _ => return None,
         })
     }

@@ -129,6 +129,50 @@ impl StatusContext<'_> {
     }
 }
 
+/// The first status that shows a new term of a replica group, or its leader.
+pub(crate) struct TermChange<'a> {
+    pub(crate) sample: &'a Observed,
+    pub(crate) group: &'a str,
+    /// Whether the node leads in that term.
+    pub(crate) is_leader: bool,
+    /// The earliest time at which the change may have happened.
+    pub(crate) earliest: Nanos,
+}
+
+/// The changes of each system, in time order.
+pub(crate) type TermChanges<'a> = BTreeMap<&'a str, Vec<TermChange<'a>>>;
+
+pub(crate) fn term_changes<'a>(history: &'a History, harness_lag: &HarnessLag) -> TermChanges<'a> {
+    let of_system = |system: &'a SystemView| {
+        let context = StatusContext {
+            history,
+            system,
+            harness_lag,
+        };
+        let (mut highest, mut changes) = (BTreeMap::new(), Vec::new());
+        for (sample, group) in system
+            .observed
+            .iter()
+            .flat_map(|it| it.groups().iter().map(move |group| (it, group)))
+        {
+            let reported = (group.term, group.leader);
+            let known = highest.entry(&group.group).or_insert(reported);
+            if reported > *known && (group.leader || !group.term_inferred) {
+                *known = reported;
+                let earliest = Nanos(sample.at.0.saturating_sub(context.change_bound(sample)));
+                changes.push(TermChange {
+                    sample,
+                    group: &group.group,
+                    is_leader: group.leader,
+                    earliest,
+                });
+            }
+        }
+        (system.name.as_str(), changes)
+    };
+    history.systems.values().map(of_system).collect()
+}
+
 fn in_scope(episode: &Episode, group: &str) -> bool {
     episode.shards.is_empty() || episode.shards.iter().any(|n| n == group)
 }

@@ -11,7 +11,8 @@ use super::{
     extension,
     faults::{FaultSummary, ms},
     model::{RunResult, SCHEMA},
-    pod_restarts,
+    outages, pod_restarts,
+    stories::stories,
 };
 use crate::{
     checks::{DataLoss, Finding, Verdict},
@@ -56,6 +57,8 @@ pub(in crate::verdict) fn assemble(history: &History, judged: RunResult) -> RunR
         pod_restarts: pod_restarts::breakdowns(history, &judged.rows),
         dependencies: dependencies::recoveries(history, &judged.rows),
         exits: own_exits(history),
+        outages: outages::explained(history, &judged.rows),
+        stories: stories(history, &judged.findings),
         section_lines: sections.iter().flat_map(|it| it.lines.clone()).collect(),
         sections: sections.into_iter().map(|it| (it.key.to_owned(), it.json)).collect(),
         // If a driver failed, the errors may be the driver's own.

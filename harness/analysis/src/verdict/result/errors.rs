@@ -5,10 +5,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use firedrill_core::history::is_application_error;
+use firedrill_core::{base::Nanos, history::is_application_error};
 use serde::{Deserialize, Serialize};
 
-use crate::{verdict::validity::driver_failure, window::History};
+use crate::{
+    verdict::validity::driver_failure,
+    window::{History, SystemView},
+};
 
 const ERRORS_MAX: usize = 5;
 
@@ -23,6 +26,27 @@ pub struct CommonError {
     pub count: u64,
     /// The nodes they were sent to, where known.
     pub nodes: BTreeSet<String>,
+    /// The full text of one of these errors, if the client reported more than `error`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sample: Option<String>,
+}
+
+impl CommonError {
+    /// Creates an error that has not occurred yet, with the first sample from `since` on, or else the last before.
+    fn new(system: &SystemView, error: &str, since: Nanos) -> Self {
+        let mut samples = system.clues.error_samples.iter().filter(|it| it.error == error);
+        let sample = samples
+            .clone()
+            .find(|it| it.at >= since)
+            .or_else(|| samples.next_back());
+        Self {
+            system: system.name.clone(),
+            error: error.to_owned(),
+            count: 0,
+            nodes: BTreeSet::new(),
+            sample: sample.map(|it| it.text.clone()),
+        }
+    }
 }
 
 /// Returns the most common errors, the most frequent first. After a driver's failure they may all be its own.
@@ -52,17 +76,35 @@ pub(super) fn most_common(history: &History) -> Vec<CommonError> {
             let Some(error) = error.filter(|_| !is_application_error(error)) else {
                 continue;
             };
-            let entry = errors.entry((&system.name, error)).or_insert_with(|| CommonError {
-                system: system.name.clone(),
-                error: error.to_owned(),
-                count: 0,
-                nodes: BTreeSet::new(),
-            });
+            let entry = errors
+                .entry((&system.name, error))
+                .or_insert_with(|| CommonError::new(system, error, Nanos(0)));
             entry.count += count;
             entry.nodes.extend(node.map(str::to_owned));
         }
     }
-    let mut errors: Vec<_> = errors.into_values().collect();
+    most_frequent(errors.into_values().collect())
+}
+
+/// Returns the most common errors of the attempts that were sent during `period`. Counts near its edges are approximate.
+pub(super) fn during(system: &SystemView, period: &std::ops::Range<Nanos>) -> Vec<CommonError> {
+    let mut errors = BTreeMap::new();
+    let failures = system
+        .clues
+        .failures
+        .iter()
+        .filter(|it| it.first_sent < period.end && it.last_sent >= period.start);
+    for it in failures.filter(|it| !is_application_error(Some(&it.error))) {
+        let entry = errors
+            .entry(&it.error)
+            .or_insert_with(|| CommonError::new(system, &it.error, period.start));
+        entry.count += it.count;
+        entry.nodes.extend(it.node.clone());
+    }
+    most_frequent(errors.into_values().collect())
+}
+
+fn most_frequent(mut errors: Vec<CommonError>) -> Vec<CommonError> {
     errors.sort_by_key(|it| Reverse(it.count));
     errors.truncate(ERRORS_MAX);
     errors

@@ -12,9 +12,13 @@ mod errors;
 mod exits;
 mod extension;
 mod faults;
+mod happenings;
+mod log_templates;
 mod model;
 
+mod outages;
 mod pod_restarts;
+mod stories;
 
 pub(super) use assemble::assemble;
 pub(super) use data_loss::checked_data_loss;
@@ -23,6 +27,10 @@ pub use errors::CommonError;
 pub use exits::NodeExit;
 pub use extension::{Registered, ReportExtension, Section};
 pub use faults::FaultSummary;
+pub use happenings::Happening;
+pub use log_templates::LogTemplate;
 pub use model::{RunResult, SCHEMA};
 
+pub use outages::ExplainedOutage;
 pub use pod_restarts::RestartBreakdown;
+pub use stories::MessageStory;

@@ -80,6 +80,12 @@ pub struct RunResult {
     pub warnings: Vec<String>,
     /// The faults, including each burst of a flap.
     pub faults: Vec<FaultSummary>,
+    /// Why each of the longest outages took as long as it did, in the order of their faults.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub outages: Vec<super::outages::ExplainedOutage>,
+    /// For each check that found a lost or duplicated message, the story of the first one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stories: Vec<super::stories::MessageStory>,
     /// Distributions over faults of the same kind.
     pub repeated: Vec<FaultDistribution>,
     /// Admin operations in start order: their phases and their impact on clients and replicas.

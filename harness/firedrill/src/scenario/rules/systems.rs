@@ -56,6 +56,16 @@ pub(super) fn systems(scenario: &Scenario, own_client: bool, findings: &mut Find
                 findings,
             );
         }
+        for (_, key, patterns) in system.milestones.iter().flat_map(|it| it.all()) {
+            for (index, pattern) in patterns.iter().enumerate() {
+                let is_specific = !pattern.trim_matches(['*', ' ']).is_empty();
+                findings.check(is_specific, &format!("{path}.milestones.{key}[{index}]"), || {
+                    format!(
+                        "the pattern `{pattern}` matches every line; give text that only the milestone's line contains"
+                    )
+                });
+            }
+        }
         if let Some(model) = &system.fault_model {
             model.validate(&format!("{path}.fault_model"), findings);
         }

@@ -1,0 +1,467 @@
+//! Finds the evidence that ends each stage of one outage.
+//!
+//! The servers' steps come first: detection, heal, restart and election, in the order in which they were seen. The clients' steps follow
+//! from the last of those: reconnecting, back-off and backlog. Whatever remains is unexplained.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use firedrill_core::{
+    base::{Nanos, log_text},
+    history::{Class, FaultScope, FaultWindow, LogLine, ProcessChange, SessionChange},
+    plan::LogMilestone,
+    target::qualified,
+};
+
+use super::{
+    episode::REACTION,
+    harness_lag::HarnessLag,
+    stage::StageKind,
+    status::{TermChange, TermChanges},
+};
+use crate::{
+    metrics::{Bucket, Series},
+    window::{FailurePeriod, History, SystemView},
+};
+
+/// The fewest operations that count as a backlog.
+const BACKLOG_MIN: i64 = 5;
+
+/// The end of a stage.
+#[derive(Clone, Debug)]
+pub(super) struct Boundary {
+    pub(super) kind: StageKind,
+    /// The best estimate of when the evidence came about, and the limits of its error.
+    pub(super) at: Nanos,
+    pub(super) earliest: Nanos,
+    pub(super) latest: Nanos,
+    pub(super) evidence: String,
+}
+
+impl Boundary {
+    /// Creates a boundary for something that was seen `at`, and happened no earlier than `earliest`.
+    fn seen(kind: StageKind, earliest: Nanos, at: Nanos, evidence: String) -> Self {
+        let (earliest, latest) = (earliest.min(at), at);
+        Self {
+            kind,
+            at,
+            earliest,
+            latest,
+            evidence,
+        }
+    }
+}
+
+/// A new leader.
+struct Elected<'a> {
+    boundary: Boundary,
+    system: &'a str,
+    node: &'a str,
+}
+
+/// What is known about one outage of one class.
+pub(super) struct OutageEvidence<'a> {
+    pub(super) history: &'a History,
+    /// The system whose clients had the outage.
+    pub(super) system: &'a SystemView,
+    pub(super) class: Class,
+    /// The fault that the outage follows.
+    pub(super) fault: &'a FaultWindow,
+    pub(super) series: &'a Series,
+    pub(super) harness_lag: &'a HarnessLag,
+    pub(super) term_changes: &'a TermChanges<'a>,
+    /// Evidence before this time belongs to something else.
+    pub(super) from: Nanos,
+    /// The scheduled time of the first operation after the outage.
+    pub(super) to: Nanos,
+    /// That operation may itself have waited for the recovery, so evidence counts until this later time.
+    pub(super) until: Nanos,
+}
+
+impl<'a> OutageEvidence<'a> {
+    /// Returns the boundaries in time order.
+    pub(super) fn boundaries(&self) -> Vec<Boundary> {
+        let (elected, healed) = (self.election(), self.last_heal());
+        let awaited = healed.filter(|fault| elected.as_ref().is_none_or(|it| self.election_waited_for(it, fault)));
+        let mut found = self.heal_and_restart(awaited, healed.filter(|_| awaited.is_none()));
+        // If only the heal ended the outage, it does not matter when the nodes noticed the fault.
+        if elected.is_some() || found.is_empty() {
+            found.extend(self.detection(elected.as_ref()));
+        }
+        let has_detection = found.iter().any(|it| it.kind == StageKind::Detection);
+        found.extend(elected.as_ref().map(|it| Boundary {
+            kind: if has_detection {
+                StageKind::Election
+            } else {
+                StageKind::Failover
+            },
+            ..it.boundary.clone()
+        }));
+        found.sort_by_key(|it| it.at);
+
+        let last = |found: &[Boundary]| found.last().map_or(self.from, |it| it.at);
+        if !found.is_empty() {
+            found.extend(self.reconnection(last(&found), elected.as_ref()));
+        }
+        found.extend(self.sessions_back(last(&found)));
+        found.extend(self.client_timeouts(last(&found)));
+        // The new leader was not enough if the outage went on until the heal.
+        let ended_outage = |it: &&FaultWindow| {
+            it.heal_requested > Some(last(&found)) && it.healed.is_some_and(|at| self.to <= at.plus(REACTION))
+        };
+        if let Some(fault) = healed.filter(|it| awaited.is_none() && ended_outage(it)) {
+            let since = last(&found);
+            found.extend(
+                self.heal_and_restart(Some(fault), None)
+                    .into_iter()
+                    .filter(|it| it.at > since),
+            );
+        }
+        found.extend(self.backlog(last(&found)));
+        found
+    }
+
+    fn covers(&self, at: Nanos) -> bool {
+        (self.from..=self.until).contains(&at)
+    }
+
+    /// Returns the system, its dependencies, and the system that the fault hit.
+    fn systems(&self) -> impl Iterator<Item = &'a SystemView> + use<'a> {
+        let (own, fault) = (self.system, self.fault);
+        let systems = self.history.systems.values();
+        systems.filter(move |it| it.name == own.name || it.name == fault.system || own.depends_on.contains(&it.name))
+    }
+
+    fn name(&self, system: &str, node: &str) -> String {
+        match self.history.systems.len() {
+            1 => node.to_owned(),
+            _ => qualified(node, system),
+        }
+    }
+
+    fn milestones(&self, milestone: LogMilestone) -> impl Iterator<Item = &'a LogLine> {
+        let lines = self.systems().flat_map(|it| &it.clues.milestones);
+        lines.filter(move |it| it.milestone == Some(milestone) && self.covers(it.at))
+    }
+
+    /// Returns the earliest time of something that the harness thinks happened no earlier than `since`.
+    fn with_lag(&self, since: Nanos) -> Nanos {
+        Nanos(since.0.saturating_sub(self.harness_lag.at(since)))
+    }
+
+    fn logged(&self, kind: StageKind, line: &LogLine) -> Boundary {
+        let (node, message) = (self.name(&line.system, &line.node), log_text::message(&line.text));
+        Boundary::seen(
+            kind,
+            self.with_lag(line.since),
+            line.at,
+            format!("{node} logged: {message}"),
+        )
+    }
+
+    fn term_changes(&self) -> impl Iterator<Item = &'a TermChange<'a>> {
+        let is_affected = |it: &TermChange<'_>| {
+            let shards = &self.fault.shards;
+            it.sample.system != self.fault.system || shards.is_empty() || shards.iter().any(|shard| shard == it.group)
+        };
+        let changes = self
+            .systems()
+            .filter_map(|it| self.term_changes.get(it.name.as_str()))
+            .flatten();
+        changes.filter(move |it| self.covers(it.sample.at) && is_affected(it))
+    }
+
+    fn reported(&self, change: &TermChange<'_>, what: &str) -> Boundary {
+        let (sample, kind) = (change.sample, StageKind::Detection);
+        let evidence = format!("{} reported {what}", self.name(&sample.system, &sample.node));
+        Boundary::seen(kind, change.earliest, sample.at, evidence)
+    }
+
+    /// Returns the last new leader. A log line is more exact than a status, so it is preferred.
+    fn election(&self) -> Option<Elected<'a>> {
+        let logged = self
+            .milestones(LogMilestone::Election)
+            .max_by_key(|it| it.at)
+            .map(|line| Elected {
+                boundary: self.logged(StageKind::Election, line),
+                system: &line.system,
+                node: &line.node,
+            });
+        logged.or_else(|| {
+            let change = self
+                .term_changes()
+                .filter(|it| it.is_leader)
+                .max_by_key(|it| it.sample.at)?;
+            Some(Elected {
+                boundary: self.reported(change, &format!("that it leads {}", change.group)),
+                system: &change.sample.system,
+                node: &change.sample.node,
+            })
+        })
+    }
+
+    /// Returns the first sign that the failure was noticed.
+    fn detection(&self, elected: Option<&Elected<'_>>) -> Option<Boundary> {
+        let is_first = |at: Nanos| elected.is_none_or(|it| at <= it.boundary.at);
+        let lines = self.milestones(LogMilestone::Detection).filter(|it| is_first(it.at));
+        let logged = lines
+            .min_by_key(|it| it.at)
+            .map(|line| self.logged(StageKind::Detection, line));
+        logged.or_else(|| {
+            // A follower also reports the new term, but only after the election.
+            let is_campaign =
+                |it: &&TermChange<'_>| !it.is_leader && elected.is_some_and(|new| it.sample.at < new.boundary.earliest);
+            let change = self.term_changes().filter(is_campaign).min_by_key(|it| it.sample.at)?;
+            Some(self.reported(change, &format!("a new term of {} without a leader", change.group)))
+        })
+    }
+
+    /// Returns the last fault whose heal began during the outage.
+    fn last_heal(&self) -> Option<&'a FaultWindow> {
+        let faults = self.systems().flat_map(|it| self.history.faults_of(&it.name));
+        let healed = faults.filter(|it| it.bursts == 0 && it.healed > it.effective && it.effective.is_some());
+        healed
+            .filter(|it| it.heal_requested.is_some_and(|at| self.covers(at)))
+            .max_by_key(|it| it.heal_requested)
+    }
+
+    /// Returns whether the heal of `fault` came before the election, and the other nodes could not have held it alone.
+    fn election_waited_for(&self, elected: &Elected<'_>, fault: &FaultWindow) -> bool {
+        let processes = self
+            .history
+            .systems
+            .get(&fault.system)
+            .into_iter()
+            .flat_map(|it| &it.processes);
+        let nodes = BTreeSet::from_iter(processes.map(|it| &it.node)).len();
+        let left_majority = fault.effects.scope == FaultScope::Nodes && 2 * fault.targets.len() <= nodes;
+        let is_target = fault.system == elected.system && fault.targets.iter().any(|it| it == elected.node);
+        fault.heal_requested <= Some(elected.boundary.at) && (is_target || !left_majority)
+    }
+
+    /// Returns the heal of `awaited`, and the end of the last restart. The restarts that heal `ignored` do not count.
+    fn heal_and_restart(&self, awaited: Option<&FaultWindow>, ignored: Option<&FaultWindow>) -> Vec<Boundary> {
+        let heals =
+            |fault: &FaultWindow, system: &str, node: &String| fault.system == system && fault.targets.contains(node);
+        let starts = self.systems().flat_map(|it| &it.processes).filter(|it| {
+            it.change == ProcessChange::Started
+                && self.covers(it.at)
+                && !ignored.is_some_and(|fault| heals(fault, &it.system, &it.node))
+        });
+        let restarts = starts.map(|start| {
+            let (kind, node) = (StageKind::Restart, self.name(&start.system, &start.node));
+            let is_own = |it: &&LogLine| (&it.system, &it.node) == (&start.system, &start.node) && it.at > start.at;
+            let logged = self
+                .milestones(LogMilestone::Restart)
+                .filter(is_own)
+                .min_by_key(|it| it.at);
+            let ready = awaited
+                .filter(|it| heals(it, &start.system, &start.node))
+                .and_then(|it| it.healed);
+            match (logged, ready.filter(|at| *at > start.at)) {
+                (Some(line), _) => self.logged(kind, line),
+                // A probe can be slower than the clients, who then show when the node was ready.
+                (None, Some(at)) if at > self.until => {
+                    Boundary::seen(kind, start.at, self.to, format!("{node} was started again"))
+                }
+                (None, Some(at)) => Boundary::seen(
+                    kind,
+                    self.with_lag(at.minus(READY_PROBE_DELAY)).max(start.at),
+                    at,
+                    format!("{node} was ready again"),
+                ),
+                (None, None) => Boundary::seen(kind, start.at, start.at, format!("{node} was started again")),
+            }
+        });
+        let restart = restarts.max_by_key(|it| it.at);
+        let heal = awaited.and_then(|fault| {
+            let (requested, healed) = (fault.heal_requested?, fault.healed?);
+            Some(Boundary {
+                // The heal of a node that was down lasts until the node is ready.
+                latest: if restart.is_some() { requested } else { healed },
+                ..Boundary::seen(
+                    StageKind::Fault,
+                    requested,
+                    requested,
+                    format!("fault {} was healed", fault.id),
+                )
+            })
+        });
+        heal.into_iter().chain(restart).collect()
+    }
+
+    /// Returns when the last node that connects to a dependency after `since` did so for the first time.
+    fn reconnection(&self, since: Nanos, elected: Option<&Elected<'_>>) -> Option<Boundary> {
+        let lines = self.milestones(LogMilestone::Reconnect).filter(|it| it.at >= since);
+        let logged = last_of_firsts(lines.map(|it| ((&it.system, &it.node), self.logged(StageKind::Reconnect, it))));
+        logged.or_else(|| {
+            let connections = self.systems().flat_map(|it| &it.clues.connections);
+            let opened = connections.filter(|it| {
+                let is_to_leader = |new: &Elected<'_>| (new.system, new.node) == (&it.to_system, &it.to_node);
+                let is_affected = [&it.system, &it.to_system].contains(&&self.fault.system);
+                !it.refused && (since..=self.until).contains(&it.at) && elected.map_or(is_affected, is_to_leader)
+            });
+            last_of_firsts(opened.map(|it| {
+                let (from, to) = (qualified(&it.node, &it.system), qualified(&it.to_node, &it.to_system));
+                // Of several connections, the first ends the stage.
+                let (earliest, evidence) = (self.with_lag(it.since), format!("{from} opened a connection to {to}"));
+                let at = if it.count > 1 { it.since.max(since) } else { it.at };
+                let boundary = Boundary::seen(StageKind::Reconnect, earliest, at, evidence);
+                (
+                    (&it.system, &it.node),
+                    Boundary {
+                        latest: it.at,
+                        ..boundary
+                    },
+                )
+            }))
+        })
+    }
+
+    fn failures_after(&self, since: Nanos) -> impl Iterator<Item = &'a FailurePeriod> {
+        let failures = self.system.clues.failures.iter();
+        failures.filter(move |it| it.last_sent > since && it.first_sent <= self.to)
+    }
+
+    /// Returns when the last session that the outage disconnected was back, if that was after `since`.
+    fn sessions_back(&self, since: Nanos) -> Option<Boundary> {
+        let sessions = &self.system.sessions;
+        let during = sessions[sessions.partition_point(|it| it.at < self.from)..]
+            .iter()
+            .take_while(|it| it.at <= self.until);
+        let (mut lost, mut back) = (BTreeSet::new(), None);
+        for update in during {
+            match update.change {
+                SessionChange::Lost { .. } => drop(lost.insert(update.session)),
+                SessionChange::Connected { .. } if lost.remove(&update.session) => back = Some(update.at),
+                _ => {}
+            }
+        }
+        let at = back.filter(|at| *at > since)?;
+        // With no step of the servers before it, the last login only repeats that the outage ended.
+        let (kind, why) = match self.failures_after(since).any(|it| it.class == Class::LogIn) {
+            _ if since == self.from => return None,
+            true => (StageKind::Reconnect, ""),
+            false => (StageKind::Backoff, ", and no login had failed in this stage"),
+        };
+        Some(Boundary::seen(
+            kind,
+            self.with_lag(at),
+            at,
+            format!("the last session was connected again{why}"),
+        ))
+    }
+
+    /// Returns the time after `since` in which attempts timed out only on nodes that the fault held, while the other nodes served.
+    fn client_timeouts(&self, since: Nanos) -> Vec<Boundary> {
+        let fault = self.fault;
+        let is_held = |it: &&FailurePeriod| {
+            // An attempt that is refused at once goes on to another node, so only one that waits costs time.
+            it.longest >= self.until.since(self.to)
+                && fault.system == self.system.name
+                && it.node.as_ref().is_some_and(|node| fault.targets.contains(node))
+        };
+        let of_class = self
+            .failures_after(since)
+            .filter(|it| it.class == self.class || self.class == Class::Deliver);
+        let (held, others): (Vec<_>, Vec<_>) = of_class.partition(is_held);
+        let held_until = fault.heal_requested.map_or(self.to, |at| at.min(self.to));
+        let Some(last) = held
+            .iter()
+            .max_by_key(|it| it.last_sent)
+            .filter(|it| it.last_sent.min(held_until) > since)
+        else {
+            return Vec::new();
+        };
+        let (at, slack) = (last.last_sent.min(held_until), self.until.since(self.to));
+        let others_until = others
+            .iter()
+            .map(|it| it.last_sent)
+            .max()
+            .filter(|it| *it > since.plus(slack));
+        if others_until.is_some_and(|it| it >= at) || !self.has_early_successes(others_until.unwrap_or(since), at) {
+            return Vec::new();
+        }
+        let node = last.node.as_deref().unwrap_or_default();
+        let evidence = format!(
+            "the load kept sending to {node} ({}), and nothing failed elsewhere",
+            last.error
+        );
+        let unexplained = others_until.map(|at| Boundary::seen(StageKind::Unexplained, at, at, String::new()));
+        unexplained
+            .into_iter()
+            .chain([Boundary::seen(StageKind::Backoff, at, at, evidence)])
+            .collect()
+    }
+
+    fn buckets(&self) -> impl Iterator<Item = (Nanos, &'a Bucket)> + use<'a> {
+        let (width, buckets) = (self.series.width, self.series.classes.get(&self.class));
+        (1..)
+            .map(move |number| Nanos::from_duration(width * number))
+            .zip(buckets.into_iter().flatten())
+    }
+
+    /// Returns whether operations succeeded in the first half of the time from `from` to `to`.
+    fn has_early_successes(&self, from: Nanos, to: Nanos) -> bool {
+        let middle = from.plus(to.since(from) / 2);
+        self.buckets()
+            .any(|(end, it)| from <= end.minus(self.series.width) && end <= middle && it.done_ok > 0)
+    }
+
+    /// Returns the time after `since` in which the number of waiting operations fell steadily from its peak to at most half of it.
+    fn backlog(&self, since: Nanos) -> Vec<Boundary> {
+        let (width, mut waiting, mut queue) = (self.series.width, 0, Vec::new());
+        for (end, it) in self.buckets().take_while(|(end, _)| *end <= self.to) {
+            // Only operations that succeed in the end are in the queue.
+            waiting += it
+                .offered
+                .saturating_sub(it.failed + it.unknown + it.shed)
+                .cast_signed()
+                - it.done_ok.cast_signed();
+            queue.extend((end.plus(width) > since).then_some((waiting, end)));
+        }
+        let Some(&(most, peaked)) = queue.iter().max() else {
+            return Vec::new();
+        };
+        let (mut least, mut ended) = (most, self.to);
+        for &(waiting, end) in queue.iter().filter(|(_, end)| *end > peaked) {
+            least = least.min(waiting);
+            if waiting <= most / 10 || waiting > least + most / 4 {
+                ended = end;
+                break;
+            }
+        }
+        // Operations that a server holds and then answers all at once are no backlog.
+        if most < BACKLOG_MIN || 2 * least > most || peaked.max(since).plus(3 * width) >= ended {
+            return Vec::new();
+        }
+        let around = |kind, at: Nanos, evidence| Boundary {
+            latest: at.plus(width),
+            ..Boundary::seen(kind, at.minus(width), at, evidence)
+        };
+        let unexplained =
+            (peaked > since.plus(2 * width)).then(|| around(StageKind::Unexplained, peaked, String::new()));
+        let backlog = around(
+            StageKind::Backlog,
+            ended,
+            format!("{most} operations had queued up, and were worked off"),
+        );
+        unexplained.into_iter().chain([backlog]).collect()
+    }
+}
+
+/// How long a node can be ready before its probe succeeds. A readiness command is repeated at this interval.
+const READY_PROBE_DELAY: Duration = Duration::from_millis(100);
+
+/// Takes the first boundary of each node, and returns the last of those.
+fn last_of_firsts<K: Ord>(boundaries: impl Iterator<Item = (K, Boundary)>) -> Option<Boundary> {
+    let mut firsts: BTreeMap<K, Boundary> = BTreeMap::new();
+    for (node, boundary) in boundaries {
+        if firsts.get(&node).is_none_or(|first| boundary.at < first.at) {
+            firsts.insert(node, boundary);
+        }
+    }
+    firsts.into_values().max_by_key(|it| it.at)
+}

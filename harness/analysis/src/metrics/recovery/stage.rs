@@ -1,0 +1,122 @@
+//! One of the consecutive parts into which a time to recover is split. See docs/explaining-outages.md.
+
+use firedrill_core::base::expr::Metric;
+use serde::{Deserialize, Serialize};
+
+use crate::metrics::Measurement;
+
+/// What the clients were waiting for. Each kind is named after the evidence that ends it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum StageKind {
+    /// Until a node noticed the failure.
+    Detection,
+    /// From the detection until a new leader was ready.
+    Election,
+    /// Detection and election together, because nothing showed where one ended.
+    Failover,
+    /// Until the fault was healed.
+    Fault,
+    /// Until a node that was started again was ready.
+    Restart,
+    /// Until a dependent system or the sessions were connected again.
+    Reconnect,
+    /// firedrill's own clients kept using a failed node until they timed out, or paused before they logged in again.
+    Backoff,
+    /// The system worked off operations that had queued up.
+    Backlog,
+    /// Operations were at their baseline, before a late outage or a relapse.
+    Served,
+    /// There is no evidence for this time.
+    Unexplained,
+}
+
+impl StageKind {
+    /// Returns the name in run.json.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Detection => "detection",
+            Self::Election => "election",
+            Self::Failover => "failover",
+            Self::Fault => "fault",
+            Self::Restart => "restart",
+            Self::Reconnect => "reconnect",
+            Self::Backoff => "backoff",
+            Self::Backlog => "backlog",
+            Self::Served => "served",
+            Self::Unexplained => "unexplained",
+        }
+    }
+}
+
+/// One stage of a recovery. Times are milliseconds since the fault took effect.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, schemars::JsonSchema)]
+pub struct Stage {
+    /// What the clients were waiting for.
+    pub kind: StageKind,
+    /// The end of the previous stage, or 0.
+    pub from_ms: f64,
+    /// The end of this stage. That of the last stage is the time to recover.
+    pub to_ms: f64,
+    /// The earliest and the latest time at which the event in `evidence` may have happened.
+    pub end_interval_ms: [f64; 2],
+    /// The shortest and the longest that this stage may have lasted.
+    pub length_interval_ms: [f64; 2],
+    /// What shows that the stage ended, such as a log line. Empty if it is unexplained.
+    pub evidence: String,
+}
+
+impl Stage {
+    /// Returns how long it lasted, with its error bound.
+    #[must_use]
+    pub fn length(&self) -> Measurement {
+        let (value, [low, high]) = (self.to_ms - self.from_ms, self.length_interval_ms);
+        Measurement::interval(value, value - low, high - value)
+    }
+}
+
+/// The kinds of stage that a budget can name.
+pub(super) const STAGE_METRICS: [(Metric, StageKind); 7] = [
+    (Metric::DetectionStage, StageKind::Detection),
+    (Metric::ElectionStage, StageKind::Election),
+    (Metric::RestartStage, StageKind::Restart),
+    (Metric::ReconnectStage, StageKind::Reconnect),
+    (Metric::BackoffStage, StageKind::Backoff),
+    (Metric::BacklogStage, StageKind::Backlog),
+    (Metric::UnexplainedStage, StageKind::Unexplained),
+];
+
+/// Returns the total length of the `stages` of one kind. The upper limit includes all time that may belong to that kind, so that
+/// missing evidence never meets a budget.
+pub(super) fn total(stages: &[Stage], kind: StageKind, time_to_recover: Measurement) -> Measurement {
+    use StageKind::*;
+    let Some(whole) = time_to_recover.high() else {
+        return if time_to_recover == Measurement::None {
+            Measurement::None
+        } else {
+            Measurement::Unresolved
+        };
+    };
+    let has = |kind| stages.iter().any(|it| it.kind == kind);
+    let may_hide = |other: StageKind| match kind {
+        Unexplained => false,
+        Backoff | Backlog => other == Unexplained,
+        // Without its own evidence, the step may have taken any part of the outage, or may never have happened.
+        _ if !has(kind) => other != Served,
+        Detection | Election => matches!(other, Unexplained | Failover | Fault),
+        _ => other == Unexplained,
+    };
+    let sum = |is_counted: &dyn Fn(StageKind) -> bool, part: fn(&Stage) -> f64| -> f64 {
+        stages
+            .iter()
+            .filter(|it| is_counted(it.kind))
+            .map(part)
+            .fold(0.0, |sum, ms| sum + ms)
+    };
+    let value = sum(&|it| it == kind, |it| it.to_ms - it.from_ms);
+    let low = sum(&|it| it == kind, |it| it.length_interval_ms[0]);
+    let high = sum(&|it| it == kind || may_hide(it), |it| it.length_interval_ms[1]);
+    let high = if stages.is_empty() { whole } else { high.min(whole) };
+    Measurement::interval(value, value - low, high - value)
+}
