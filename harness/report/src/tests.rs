@@ -3,6 +3,7 @@
 mod cross_check;
 mod host;
 mod operations;
+mod outages;
 mod pages;
 mod reported_recovery;
 
@@ -812,7 +813,7 @@ fn summary_starts_with_verdict_and_colour_is_optional() {
     assert!(
         plain.contains("1-kill") && plain.contains("send.time_to_recover < 500ms") && plain.contains("firedrill run")
     );
-    let bar = plain.lines().find(|l| l.contains("send ")).unwrap();
+    let bar = plain.lines().find(|l| l.trim_start().starts_with("send ")).unwrap();
     assert!(bar.contains('▆') || bar.contains('▇'), "{bar}");
     assert!(summary(&analysis, true).contains("\x1b[31m"));
 }

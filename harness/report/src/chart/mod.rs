@@ -129,13 +129,18 @@ fn panel<'a>(timeline: &Timeline, system: &'a SystemTimeline, time: TimeAxis, mu
     }
     let bottom = top + PLOT;
     let classes: Vec<&ClassSeries> = system.classes.iter().filter(|it| it.main).collect();
-    let peak = |counts: &[u64]| rates(timeline, counts).iter().map(|it| it.1).fold(1.0, f64::max);
+    let peak = |counts: &[u64]| {
+        rates(timeline, system, counts)
+            .iter()
+            .map(|it| it.1)
+            .fold(1.0, f64::max)
+    };
     let offered = classes.iter().map(|it| peak(&it.offered)).fold(1.0, f64::max);
     let highest = classes.iter().map(|it| peak(&it.ok)).fold(offered, f64::max);
     let highest = highest.min(offered * HEADROOM);
     let y = |rate: f64| round_to_tenth(bottom - rate.min(highest) / highest * (PLOT - 12.0));
     let path = |counts: &[u64]| {
-        let points = rates(timeline, counts).into_iter();
+        let points = rates(timeline, system, counts).into_iter();
         let points = points.map(|(at, rate)| format!("{},{}", time.x(at), y(rate)));
         points.collect::<Vec<_>>().join(" ")
     };
@@ -173,11 +178,11 @@ fn panel<'a>(timeline: &Timeline, system: &'a SystemTimeline, time: TimeAxis, mu
 }
 
 /// Returns the time and the rate per second of each point. Partial buckets at both ends of the load are left out.
-fn rates(timeline: &Timeline, counts: &[u64]) -> Vec<(f64, f64)> {
+fn rates(timeline: &Timeline, system: &SystemTimeline, counts: &[u64]) -> Vec<(f64, f64)> {
     let first = (timeline.from_ms / timeline.bucket_ms).ceil() as usize;
     let end = ((timeline.load_end_ms / timeline.bucket_ms) as usize).min(counts.len());
     let counts = counts.get(first..end).unwrap_or_default();
-    let merged = (counts.len() as f64 / POINTS_MAX).ceil().max(1.0);
+    let merged = (counts.len() as f64 / POINTS_MAX).ceil().max(system.buckets_per_point);
     let point = |(index, chunk): (usize, &[u64])| {
         let at = (first as f64 + (index as f64 + 0.5) * merged) * timeline.bucket_ms;
         (

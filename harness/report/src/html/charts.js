@@ -128,7 +128,7 @@ class Lanes extends Chart {
   drawBar({ bar, x, flipped, label }, y, faint) {
     const group = svg(this.svg, "g", { class: bar.colour, fill: "currentColor" });
     for (const [from, to] of bar.bursts ?? [[bar.from_ms, bar.to_ms]]) {
-      if (overlapsView(from, to)) svg(group, "rect", { ...this.span(from, to), y: y + 15, height: 4, opacity: faint ? .3 : 1 });
+      if (overlapsView(from, to)) svg(group, "rect", { ...this.span(from, to), y: y + 15, height: 4, opacity: faint && bar.colour === "soft" ? .3 : 1 });
     }
     if (bar.from_ms >= view.from) svg(group, "rect", { x, y: y + (label ? 3 : 12), width: 1.5, height: label ? 16 : 7 });
     if (label) svg(group, "text", { x: x + (flipped ? -PADDING : PADDING), y: y + 12, "text-anchor": flipped ? "end" : "start" }, label);
@@ -155,7 +155,7 @@ class Plot extends Chart {
   // Returns the visible points of a series. Counts become rates over several buckets, which evens out random arrivals.
   points(values) {
     const { rate, until } = this.options, width = timeline.bucket_ms;
-    const merged = rate ? Math.ceil((view.to - view.from) / width / ((this.right - LEFT) / 7)) : 1;
+    const merged = rate ? Math.max(Math.ceil((view.to - view.from) / width / ((this.right - LEFT) / 7)), this.system.buckets_per_point) : 1;
     const first = Math.ceil(timeline.from_ms / width), end = Math.min(Math.floor(until / width), values.length);
     const points = [];
     for (let index = first; index < end; index += merged) {

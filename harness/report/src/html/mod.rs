@@ -5,6 +5,7 @@
 
 mod loss_tables;
 mod operation_tables;
+mod outages;
 mod table;
 mod tables;
 
@@ -20,7 +21,7 @@ use crate::{
         errors,
         headline::{answers, full_recovery, verdict_word},
     },
-    timeline::{PALETTE, Timeline},
+    timeline::{PALETTE, Timeline, logs},
 };
 
 const TEMPLATE: &str = include_str!("page.html.jinja");
@@ -29,6 +30,11 @@ const SCRIPT: &str = concat!(include_str!("charts.js"), include_str!("page.js"))
 
 /// Renders report.html.
 pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
+    let load_start = analysis
+        .history
+        .phases
+        .start(firedrill_core::history::Phase::WarmUp)
+        .unwrap_or_default();
     let mut environment = Environment::new();
     environment.set_auto_escape_callback(|_| AutoEscape::Html);
     let page = environment.template_from_str(TEMPLATE)?.render(context! {
@@ -43,6 +49,8 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         reasons => Value::from(Serde(&analysis.reason_texts())),
         warnings => Value::from(Serde(&analysis.warnings)),
         window => Value::from_safe_string(violating_window(analysis).unwrap_or_default()),
+        outages => Value::from(Serde(outages::waterfalls(analysis))),
+        stories => Value::from(Serde(Vec::from_iter(analysis.stories.iter().map(crate::text::outages::story)))),
         errors => Value::from(Serde(errors::lines(analysis))),
         sections => Value::from(Serde(tables::sections(analysis))),
         load => Value::from(Serde(analysis.load.cells())),
@@ -54,14 +62,15 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
         reproduce => analysis.reproduce.as_str(),
         style => Value::from_safe_string(format!("{PALETTE}{STYLE}")),
         script => Value::from_safe_string(SCRIPT.to_owned()),
-        data => Value::from_safe_string(chart_data(analysis)?),
+        data => Value::from_safe_string(script_data(&Timeline::of(analysis))?),
+        logs => Value::from_safe_string(script_data(&logs(analysis, load_start))?),
     })?;
     Ok(page.into_bytes())
 }
 
-/// Returns the timeline as JSON. Names are untrusted, so none may be able to close the script element.
-fn chart_data(analysis: &RunAnalysis) -> serde_json::Result<String> {
-    Ok(serde_json::to_string(&Timeline::of(analysis))?.replace('<', "\\u003c"))
+/// Returns `data` as JSON. Names and log lines are untrusted, so none may be able to close the script element.
+fn script_data(data: &impl serde::Serialize) -> serde_json::Result<String> {
+    Ok(serde_json::to_string(data)?.replace('<', "\\u003c"))
 }
 
 fn violating_window(analysis: &RunAnalysis) -> Option<String> {

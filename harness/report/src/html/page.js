@@ -1,7 +1,29 @@
 // Builds the charts of each system, handles hover and zoom, and fits the tables to the window.
 const charts = [];
 const [tip, zoomOutage, zoomReset] = ["tip", "zoom-outage", "zoom-reset"].map(id => document.getElementById(id));
-const render = () => charts.forEach(chart => chart.render());
+const logs = JSON.parse(document.getElementById("log-lines").textContent), logCard = document.getElementById("logs");
+
+function render() {
+  charts.forEach(chart => chart.render());
+  renderLogs();
+}
+
+// Lists the log lines of the visible interval that match the filter.
+function renderLogs() {
+  const filter = logCard.querySelector("input").value.toLowerCase(), list = logCard.querySelector("ol");
+  const lines = logs.lines.filter(it => overlapsView(it.at_ms, it.at_ms) && `${it.node} ${it.text}`.toLowerCase().includes(filter));
+  list.replaceChildren();
+  for (const it of lines) {
+    const row = html(list, "li", it.telling ? "telling" : "");
+    html(row, "span", "soft", `${(it.at_ms / 1000).toFixed(3)} s`);
+    html(row, "span", "soft", it.node);
+    html(row, "span", "", it.count > 1 ? `${it.text} (the last of ${it.count} similar lines)` : it.text);
+    row.onpointerenter = () => charts.forEach(chart => chart.showCursor(it.at_ms));
+  }
+  const omitted = logs.omitted ? `; ${logs.omitted} more of the whole run are only in logs/` : "";
+  logCard.querySelector("h3 span").textContent = `${lines.length} lines from ${seconds(Math.round(view.from))} to ${seconds(Math.round(view.to))}${omitted}`;
+  logCard.hidden = !logs.lines.length;
+}
 
 function addSystem(system, first) {
   const card = html(document.getElementById("charts"), "div", "card");
@@ -14,6 +36,9 @@ function addSystem(system, first) {
   const plot = (...args) => charts[charts.push(new Plot(card, system, ...args)) - 1];
 
   charts.push(new Lanes(card, system, "Faults and outages", [timeline.phases, ...system.lanes]));
+  if (system.nodes.length) charts.push(new Lanes(card, system, "Nodes", system.nodes));
+  // A dependency may have no load of its own.
+  if (!system.classes.length && timeline.systems.length > 1) return;
   const throughput = plot("Throughput", "successes per second", { ...rate, height: 160, series: perClass(it => [
     { name: it.name, values: it.ok },
     { name: `${it.name} offered`, values: it.offered, dashed: true, setsScale: true },
@@ -137,10 +162,18 @@ charts.forEach(followPointer);
 zoomReset.onclick = () => zoom(timeline.from_ms, timeline.to_ms);
 const [longest] = timeline.systems.flatMap(it => it.outages).sort((a, b) => (b[1] - b[0]) - (a[1] - a[0]));
 zoomOutage.hidden = !longest;
-zoomOutage.onclick = () => {
-  const [from, to] = longest, margin = Math.max((to - from) / 4, 3 * timeline.bucket_ms);
+function zoomAround(from, to) {
+  const margin = Math.max((to - from) / 4, 3 * timeline.bucket_ms);
   zoom(from - margin, to + margin);
-};
+}
+zoomOutage.onclick = () => zoomAround(...longest);
+for (const button of document.querySelectorAll("#outages button")) {
+  button.onclick = () => {
+    zoomAround(+button.dataset.from, +button.dataset.to);
+    zoomReset.scrollIntoView();
+  };
+}
+logCard.querySelector("input").oninput = renderLogs;
 addEventListener("resize", () => { fitTables(); render(); });
 addEventListener("scroll", hideCursor);
 addEventListener("toggle", fitTables, true);

@@ -1,5 +1,6 @@
-//! The terminal summary of a finished run: the verdict, the reasons for it, then the metrics.
+//! The terminal summary of a finished run: the verdict, the reasons for it, why each outage lasted as long as it did, then the metrics.
 
+mod outages;
 mod sparkline;
 
 use std::fmt::Write as _;
@@ -73,6 +74,7 @@ pub fn summary(analysis: &RunAnalysis, colour: bool) -> String {
     let mut out = String::new();
     // Writing to a String never fails.
     let _ = headline(&mut out, analysis, style)
+        .and_then(|()| outages::write(&mut out, analysis, style))
         .and_then(|()| errors::write(&mut out, analysis))
         .and_then(|()| timeline(&mut out, analysis, style))
         .and_then(|()| faults(&mut out, analysis, style))

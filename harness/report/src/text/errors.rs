@@ -14,12 +14,21 @@ pub(crate) fn lines(analysis: &RunAnalysis) -> Vec<String> {
         let system = (analysis.history.systems.len() > 1).then_some(&it.system);
         let places: Vec<&str> = system.into_iter().chain(&it.nodes).map(String::as_str).collect();
         if places.is_empty() {
-            format!("{} × {}", it.count, it.error)
+            format!("{} × {}{}", it.count, it.error, sample(it))
         } else {
-            format!("{} × {} ({})", it.count, it.error, places.join(", "))
+            format!("{} × {} ({}){}", it.count, it.error, places.join(", "), sample(it))
         }
     };
     analysis.errors.iter().map(line).collect()
+}
+
+/// Returns the start of the error's full text after a colon, or nothing.
+pub(crate) fn sample(error: &CommonError) -> String {
+    error
+        .sample
+        .as_ref()
+        .map(|it| format!(": {}", super::outages::cut(it, 200)))
+        .unwrap_or_default()
 }
 
 /// Writes [`lines`] for the terminal.

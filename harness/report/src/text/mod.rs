@@ -6,4 +6,5 @@ pub(crate) mod errors;
 pub(crate) mod fault_names;
 pub(crate) mod headline;
 pub(crate) mod nodes;
+pub(crate) mod outages;
 pub(crate) mod pod_restarts;

@@ -17,12 +17,12 @@ use firedrill_core::{
 use serde::Serialize;
 
 use super::{milestones, ms};
-use crate::text::fault_names;
+use crate::text::{fault_names, outages};
 
 /// The colour of a recovery that succeeded.
 pub(super) const RECOVERED: &str = "pass";
 /// Maximum number of outages, bursts or phases in a lane. This bounds the file size.
-const BARS_MAX: usize = 500;
+pub(super) const BARS_MAX: usize = 500;
 /// An outage's label names a fault that began at most this long before it.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(5);
 
@@ -51,7 +51,7 @@ pub(crate) struct Bar {
 }
 
 impl Lane {
-    fn new(title: &str, rows: usize, bars: impl Iterator<Item = Bar>) -> Self {
+    pub(super) fn new(title: &str, rows: usize, bars: impl Iterator<Item = Bar>) -> Self {
         let mut bars: Vec<Bar> = bars.collect();
         bars.sort_by(|a, b| a.from_ms.total_cmp(&b.from_ms));
         let title = title.to_owned();
@@ -60,7 +60,7 @@ impl Lane {
 }
 
 impl Bar {
-    fn new((from_ms, to_ms): (f64, f64), colour: &'static str, label: String, short: String) -> Self {
+    pub(super) fn new((from_ms, to_ms): (f64, f64), colour: &'static str, label: String, short: String) -> Self {
         Self {
             from_ms,
             to_ms,
@@ -221,4 +221,24 @@ pub(super) fn recovery(analysis: &RunAnalysis, system: &SystemView) -> Lane {
         Some(Bar::new((from, to), RECOVERED, label, short))
     });
     Lane::new("recovery", 4, bars)
+}
+
+/// Returns the stages of the system's explained outages.
+pub(super) fn stages(analysis: &RunAnalysis, system: &SystemView) -> Lane {
+    let outages = analysis.outages.iter().filter(|it| it.system == system.name);
+    let bars = outages.flat_map(|outage| {
+        outage.stages.iter().map(|stage| {
+            let (window, name) = (
+                (outage.from_ms + stage.from_ms, outage.from_ms + stage.to_ms),
+                stage.kind.name(),
+            );
+            Bar::new(
+                window,
+                outages::colour(stage.kind),
+                format!("{name} {}", stage.length().human()),
+                name.to_owned(),
+            )
+        })
+    });
+    Lane::new("stages", 0, bars.take(BARS_MAX))
 }

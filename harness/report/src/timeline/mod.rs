@@ -4,6 +4,7 @@
 
 mod lanes;
 mod milestones;
+mod nodes;
 
 use firedrill_analysis::{
     metrics::series::{Bucket, width},
@@ -19,6 +20,7 @@ use serde::Serialize;
 pub(crate) use self::{
     lanes::{Bar, Lane},
     milestones::milestones,
+    nodes::logs,
 };
 
 /// Defines the CSS classes that [`Bar::colour`] and [`ClassSeries::colour`] name.
@@ -27,6 +29,9 @@ pub(crate) const PALETTE: &str = include_str!("palette.css");
 const FIXED_COLOURS: [Class; 5] = [Class::Send, Class::Deliver, Class::Put, Class::Request, Class::LogIn];
 /// Number of colours in the palette for the other classes.
 const OTHER_COLOURS: usize = 5;
+/// A point of a rate covers about this many operations, as long as the whole run keeps [`POINTS_MIN`] points.
+const OPERATIONS_PER_POINT: f64 = 3.0;
+const POINTS_MIN: f64 = 12.0;
 
 /// The charts of a run.
 #[derive(Serialize)]
@@ -50,6 +55,10 @@ pub(crate) struct SystemTimeline {
     pub(crate) name: String,
     /// The lanes that have bars.
     pub(crate) lanes: Vec<Lane>,
+    /// The role of each node. Only report.html shows these lanes.
+    nodes: Vec<Lane>,
+    /// How many buckets one point of a rate should cover at least, so that a sparse load does not look like noise.
+    pub(crate) buckets_per_point: f64,
     /// The intervals in which any main class had an outage, in order.
     pub(crate) outages: Vec<(f64, f64)>,
     /// The end of each main class's slowest recovery.
@@ -105,6 +114,16 @@ impl SystemTimeline {
         let is_shown = |class: Class| class == Class::Deliver || under_load.keys().any(|(it, _)| *it == class);
         let classes = series.classes.iter().filter(|(class, _)| is_shown(**class));
         let classes = classes.map(|(class, buckets)| ClassSeries::of(history, *class, buckets));
+        let classes = Vec::from_iter(classes);
+        let offered = classes
+            .iter()
+            .filter(|it| it.main)
+            .map(|it| it.offered.iter().sum::<u64>());
+        let buckets = millis(history.load_end().since(from)) / millis(series.width);
+        let per_bucket = offered
+            .filter(|count| *count > 0)
+            .min()
+            .map_or(f64::INFINITY, |count| count as f64 / buckets);
         let outages = lanes::outages(analysis, system);
         let recovery = lanes::recovery(analysis, system);
         let recovered = recovery.bars.iter().filter(|bar| bar.colour == lanes::RECOVERED);
@@ -114,12 +133,17 @@ impl SystemTimeline {
             recovered: recovered.map(|bar| bar.to_ms).collect(),
             lanes: lanes::faults_and_phases(analysis, system)
                 .into_iter()
-                .chain([recovery])
+                .chain([recovery, lanes::stages(analysis, system)])
                 .chain(outages)
                 .chain([lanes::losses(&series.losses)])
                 .filter(|lane| !lane.bars.is_empty())
                 .collect(),
-            classes: classes.collect(),
+            nodes: nodes::lanes(history, system),
+            buckets_per_point: (OPERATIONS_PER_POINT / per_bucket)
+                .min(buckets / POINTS_MIN)
+                .round()
+                .max(1.0),
+            classes,
             sessions: series.sessions.clone(),
             backlog: series.pending.clone(),
         }

@@ -7,7 +7,7 @@ use firedrill_analysis::{
         Measurement,
         recovery::{ALL_CLIENTS, Outage, RUN, Row},
     },
-    verdict::RunAnalysis,
+    verdict::{RunAnalysis, result::ExplainedOutage},
     window::{History, SystemView},
 };
 use firedrill_core::{
@@ -27,7 +27,7 @@ const ONSET_MARGIN: Duration = Duration::from_millis(250);
 /// Maximum number of phase spans per migration.
 const MIGRATION_PHASES_MAX: usize = 128;
 
-/// Returns the spans of the run's own trace: phases, faults, migrations, outages and violations, and last the root.
+/// Returns the spans of the run's own trace: phases, faults and their stages, migrations, outages and violations, and last the root.
 #[must_use]
 pub fn run_trace(analysis: &RunAnalysis) -> Vec<Span> {
     let history = &analysis.history;
@@ -38,6 +38,7 @@ pub fn run_trace(analysis: &RunAnalysis) -> Vec<Span> {
         spans.extend(window.map(|window| child(history, "run", &name, name.clone(), window)));
     }
     spans.extend(history.faults.iter().map(|it| fault(history, it)));
+    spans.extend(analysis.outages.iter().flat_map(|it| stages(history, it)));
     spans.extend(history.migrations.iter().flat_map(|it| migration(history, it)));
     for (system, recovery) in &analysis.recovery {
         for (class, outages) in &recovery.outages {
@@ -168,6 +169,29 @@ fn fault(history: &History, fault: &FaultWindow) -> Span {
     span
 }
 
+/// Returns a child of the fault's span for each stage of an outage.
+fn stages(history: &History, outage: &ExplainedOutage) -> Vec<Span> {
+    let (ids, at) = (&history.trace_ids, |ms: f64| {
+        Nanos(((outage.from_ms + ms) * 1e6) as u64)
+    });
+    let spans = outage.stages.iter().enumerate().map(|(index, stage)| {
+        let context = ids.span(&format!("stage {} {} {index}", outage.fault, outage.system));
+        let (parent, name) = (
+            ids.fault(&outage.fault).span,
+            format!("firedrill.stage {}", stage.kind.name()),
+        );
+        let mut span = Span::new(context, Some(parent), name, (at(stage.from_ms), at(stage.to_ms)));
+        span.set("firedrill.system", &outage.system);
+        span.set("firedrill.class", outage.class.name());
+        span.set("firedrill.fault.id", &outage.fault);
+        span.set("firedrill.stage.kind", stage.kind.name());
+        span.set("firedrill.stage.evidence", &stage.evidence);
+        span.set("firedrill.stage.bound_ms", stage.length().bound().unwrap_or_default());
+        span
+    });
+    spans.collect()
+}
+
 fn migration(history: &History, migration: &Migration) -> Vec<Span> {
     let end = migration.ended.as_ref().map_or(history.ended, |ended| ended.1);
     let key = format!("migration {}", migration.id);
@@ -236,7 +260,10 @@ fn outage(analysis: &RunAnalysis, system: &str, class: Class, outage: &Outage) -
 
 fn recovery_attributes(span: &mut Span, row: &Row) {
     let mut unfinished = Vec::new();
-    for metric in METRICS.iter().filter(|metric| metric.scope == Scope::Recovery) {
+    for metric in METRICS
+        .iter()
+        .filter(|metric| metric.scope == Scope::Recovery && !metric.id.is_stage())
+    {
         let name = format!("firedrill.recovery.{}", metric.name);
         match row.measurement(metric.id) {
             Some(Measurement::Value { value, below, above }) if metric.unit == Unit::Millis => {
