@@ -8,6 +8,7 @@ use std::{
 use opentelemetry_sdk::{
     Resource,
     error::OTelSdkResult,
+    logs::{LogBatch, LogExporter},
     metrics::{Temporality, data::ResourceMetrics, exporter::PushMetricExporter},
     trace::{SpanData, SpanExporter},
 };
@@ -81,6 +82,16 @@ impl<E: SpanExporter> SpanExporter for Monitored<E> {
 
     fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
         self.exporter.shutdown_with_timeout(timeout)
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.exporter.set_resource(resource);
+    }
+}
+
+impl<E: LogExporter> LogExporter for Monitored<E> {
+    async fn export(&self, batch: LogBatch<'_>) -> OTelSdkResult {
+        self.health.observe(self.exporter.export(batch)).await
     }
 
     fn set_resource(&mut self, resource: &Resource) {

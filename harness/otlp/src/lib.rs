@@ -8,7 +8,7 @@ mod health;
 mod settings;
 mod transport;
 
-pub use opentelemetry_otlp::{MetricExporter, SpanExporter};
+pub use opentelemetry_otlp::{LogExporter, MetricExporter, SpanExporter};
 use opentelemetry_otlp::{Protocol, WithExportConfig as _, WithHttpConfig as _, WithTonicConfig as _};
 
 pub use health::{Health, Monitored};
@@ -50,4 +50,12 @@ pub fn span_exporter(health: &Health) -> Result<Monitored<SpanExporter>, SetupEr
 /// Fails if a variable is invalid or a certificate file cannot be used.
 pub fn metric_exporter(health: &Health) -> Result<Monitored<MetricExporter>, SetupError> {
     exporter!(MetricExporter, Signal::Metrics, health)
+}
+
+/// Creates the exporter of log records that the environment describes.
+///
+/// # Errors
+/// Fails if a setting is invalid.
+pub fn log_exporter(health: &Health) -> Result<Monitored<LogExporter>, SetupError> {
+    exporter!(LogExporter, Signal::Logs, health)
 }

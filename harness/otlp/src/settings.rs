@@ -15,6 +15,8 @@ pub enum Signal {
     Traces,
     /// Metrics.
     Metrics,
+    /// Log records.
+    Logs,
 }
 
 impl Signal {
@@ -26,10 +28,21 @@ impl Signal {
         !disabled && self.option("ENDPOINT", &variable).is_some()
     }
 
+    /// Returns whether the environment asks for this signal by name, and not only through the endpoint of all signals.
+    #[must_use]
+    pub fn is_requested(self) -> bool {
+        let names = [
+            format!("OTEL_{}_EXPORTER", self.infix()),
+            format!("OTEL_EXPORTER_OTLP_{}_ENDPOINT", self.infix()),
+        ];
+        names.iter().any(|name| variable(name).is_some())
+    }
+
     const fn infix(self) -> &'static str {
         match self {
             Self::Traces => "TRACES",
             Self::Metrics => "METRICS",
+            Self::Logs => "LOGS",
         }
     }
 

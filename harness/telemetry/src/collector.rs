@@ -31,7 +31,7 @@ pub(crate) const BATCH_MAX: usize = 512;
 /// Used unless `OTEL_METRIC_EXPORT_INTERVAL` is set. The SDK's default of a minute would hide most faults.
 const METRIC_INTERVAL: Duration = Duration::from_secs(1);
 
-fn resource(header: &Header) -> Resource {
+pub(crate) fn resource(header: &Header) -> Resource {
     let version = header.versions.get("firedrill").map_or("", String::as_str);
     let defaults = [("service.name", "firedrill"), ("service.version", version)];
     let attribute = |(name, value): (&'static str, &str)| KeyValue::new(name, value.to_owned());
@@ -45,7 +45,7 @@ fn resource(header: &Header) -> Resource {
         .build()
 }
 
-fn scope() -> InstrumentationScope {
+pub(crate) fn scope() -> InstrumentationScope {
     InstrumentationScope::builder("firedrill")
         .with_version(env!("CARGO_PKG_VERSION"))
         .with_schema_url(SCHEMA_URL)

@@ -81,10 +81,12 @@ fn origin(header: &Header) -> Result<SystemTime, RenderError> {
 }
 
 fn has_collector() -> bool {
-    Signal::Traces.is_enabled() || Signal::Metrics.is_enabled()
+    [Signal::Traces, Signal::Metrics, Signal::Logs]
+        .into_iter()
+        .any(Signal::is_enabled)
 }
 
-/// Sends the traces and final metrics of a finished run to the collector that the environment names. Returns the number
+/// Sends the traces, log lines and final metrics of a finished run to the collector that the environment names. Returns the number
 /// of spans sent.
 ///
 /// # Errors
@@ -124,6 +126,7 @@ pub async fn export(recorded: RecordedHistory) -> Result<usize, ExportError> {
     let mut last = signals.on_end(Some(&analysis));
     last.append(&mut signals.output.spans);
     send(last).await?;
+    Box::pin(crate::logs::send(&analysis, origin)).await?;
     if let Some(metrics) = metrics {
         metrics.finish().await?;
     }
@@ -248,7 +251,12 @@ impl Follower {
                 problems.note(metrics.finish().await);
             }
         };
-        let flush = async { tokio::join!(last_spans, last_metrics) };
+        let logs = async {
+            if let Some(analysis) = &analysis {
+                problems.note(Box::pin(crate::logs::send(analysis, origin)).await);
+            }
+        };
+        let flush = async { tokio::join!(last_spans, last_metrics, logs) };
         // `LiveExport::finish` has stopped waiting by then; this only ends the thread.
         let _ = tokio::time::timeout(FLUSH_TIMEOUT * 10, flush).await;
     }

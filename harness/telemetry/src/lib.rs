@@ -7,6 +7,7 @@ mod collector;
 mod endpoint;
 mod error;
 mod export;
+mod logs;
 mod metrics;
 mod operations;
 

@@ -175,7 +175,9 @@ impl RunMetrics {
             .filter(|row| is_main_row(&analysis.history, row))
             .collect();
         rows.sort_by_key(|row| !row.is_summary());
-        let times = expr::METRICS.iter().filter(|metric| metric.unit == expr::Unit::Millis);
+        let times = expr::METRICS
+            .iter()
+            .filter(|metric| metric.unit == expr::Unit::Millis && !metric.id.is_stage());
         for (row, metric) in rows.into_iter().flat_map(|row| times.clone().map(move |it| (row, it))) {
             let values = [row.system.as_str(), row.class.name(), &row.fault, metric.name];
             match row.measurement(metric.id) {
