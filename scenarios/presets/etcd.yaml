@@ -17,8 +17,12 @@ system:
     # The default since 3.5. It stops a returning node from deposing the leader, which would cause another gap.
     - --pre-vote
     - --logger=zap
-    - --log-level=warn
+    - --log-level=info
   peers: "{name}=http://{address:peer}"
+  milestones:
+    detection: [is starting a new election]
+    election: [became leader at term]
+    restart: [ready to serve client requests]
   # A member answers no request until it has a quorum, so only its port can be checked.
   ready: { tcp: client }
   client: etcd

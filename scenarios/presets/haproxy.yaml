@@ -19,6 +19,8 @@ system:
         'listen primary' 'bind *:5432' 'option httpchk GET /primary' 'http-check expect status 200'
       for host in $(echo {db.hosts} | tr , ' '); do echo "server $host $host:5432 check port 8008 $SERVER_OPTIONS"; done
   command: [haproxy, -db, -f, haproxy.cfg]
+  # Health checks connect all the time, so a connection alone does not show that HAProxy uses the new primary.
+  milestones: { reconnect: ["Server * is UP"] }
   ready: { tcp: client }
   # Until its first check, every server counts as up, and a connection to a standby would stay there.
   setup: [sleep, "4"]

@@ -13,6 +13,10 @@ system:
     - --wiredTigerCacheSizeGB=0.25
     # By default a stopping member first gives its clients 15 s to leave.
     - --setParameter=shutdownTimeoutMillisForSignaledShutdown=1000
+  milestones:
+    detection: ["Starting an election, since we've seen no PRIMARY"]
+    election: [Transition to primary complete]
+    restart: ['"msg":"Waiting for connections"']
   ready: { tcp: client }
   driver: [firedrill-driver-mongodb]
   # The client connects to the names that the members announce.

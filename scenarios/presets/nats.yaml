@@ -27,6 +27,10 @@ system:
     - --routes={peers}
   operations:
     after_join: [firedrill-driver, nats, scale, "{listen:client}", "{peers}"]
+  # NATS logs the start of an election only at its debug level, so detection and election form one stage.
+  milestones:
+    election: [JetStream cluster new stream leader, JetStream cluster new consumer leader]
+    restart: [Server is ready]
   ready: { tcp: client }
   driver: [firedrill-driver, nats]
   # A message whose acknowledgement is lost is delivered again, after later ones.

@@ -64,6 +64,11 @@ system:
   setup: [sh, -c, 'until [ "$SYNCHRONOUS_MODE" = false ] || patronictl list | grep "Sync Standby"; do sleep 1; done']
   operations:
     switchover: [patronictl, switchover, --force, --candidate, "{target.name}"]
+  # Nothing notices a dead leader until its lock has expired. A standby then takes the lock and asks PostgreSQL to promote.
+  milestones:
+    detection: [received promote request]
+    election: [archive recovery complete]
+    restart: [database system is ready to accept]
   ready: { tcp: api }
   start_timeout: 2m
   driver: [firedrill-driver, postgres]

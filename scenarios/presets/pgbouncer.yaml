@@ -18,7 +18,7 @@ system:
       cat > configure <<'END'
       primary=$(psql "$SERVERS" -Atc 'SELECT host(inet_server_addr())') && ! grep -qs "host=$primary " pgbouncer.ini &&
         printf '%s\n' '[databases]' "* = host=$primary user=postgres" '[pgbouncer]' 'listen_addr = *' 'listen_port = 6432' \
-          'unix_socket_dir =' 'auth_type = any' 'pool_mode = transaction' 'log_connections = 0' "$CONFIG" > pgbouncer.ini
+          'unix_socket_dir =' 'auth_type = any' 'pool_mode = transaction' "$CONFIG" > pgbouncer.ini
       END
       sh configure
   command:
@@ -28,6 +28,8 @@ system:
       while sleep 1; do sh configure 2>/dev/null && kill -HUP $$; done &
       # PgBouncer refuses to run as root, so it sees itself as the user `nobody`.
       exec unshare --map-user=65534 pgbouncer pgbouncer.ini
+  # The script beside PgBouncer also connects to the database, so a connection alone does not show that PgBouncer is back.
+  milestones: { reconnect: [new connection to server] }
   ready: { tcp: client }
   driver: [firedrill-driver, postgres, --proxy]
 systems:

@@ -46,6 +46,10 @@ system:
       exec unshare --map-user=65534 postgres -h '*' -k '' -c shared_buffers=32MB -c wal_keep_size=256MB \
         -c cluster_name={name} -c wal_retrieve_retry_interval=200ms \
         -c synchronous_standby_names='ANY 1 (*)' -c synchronous_commit="$SYNCHRONOUS_COMMIT"
+  milestones:
+    detection: [received promote request]
+    election: [archive recovery complete]
+    restart: [database system is ready to accept]
   ready: { tcp: client }
   # SIGTERM would wait for open sessions.
   stop_signal: SIGINT

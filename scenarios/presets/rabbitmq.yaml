@@ -45,6 +45,7 @@ system:
     # A new node joins the cluster by peer discovery, but a quorum queue must be told to use it.
     after_join: [rabbitmq-queues, --erlang-cookie, firedrill, grow, "rabbit@{name}", all]
     remove_member: [rabbitmqctl, --erlang-cookie, firedrill, forget_cluster_node, "rabbit@{target.name}"]
+  milestones: { restart: [Server startup complete] }
   ready: { tcp: client }
   start_timeout: 3m
   driver: [firedrill-driver, rabbitmq]

@@ -31,6 +31,10 @@ system:
       exec valkey-server --dir "{disk}" --protected-mode no --repl-diskless-sync-delay 0
       --cluster-enabled yes --cluster-announce-ip {ip} --cluster-node-timeout $NODE_TIMEOUT_MS $OPTIONS
   setup: [sh, -c, 'valkey-cli --cluster create $(echo {peers} | tr , " ") --cluster-replicas 1 --cluster-yes']
+  milestones:
+    detection: [as failing (quorum reached), FAIL message received]
+    election: [Failover election won]
+    restart: ["Cluster state changed: ok"]
   ready: { tcp: client }
   driver: [firedrill-driver-valkey-cluster]
   shards: 3

@@ -48,6 +48,11 @@ system:
   setup: [sh, -c, 'until [ "$(sh ask s info sentinel | grep -c "status=ok.*sentinels=3")" = 3 ]; do sleep 0.2; done']
   operations:
     switchover: [sh, -c, 'sh ask s1 sentinel failover main $FAILOVER_MODE | tee /dev/stderr | grep -qx OK']
+  # Clients ask the sentinels for the primary, so the election lasts until a sentinel names the new one.
+  milestones:
+    detection: [+sdown master]
+    election: [+promoted-slave, +switch-master]
+    restart: [Ready to accept connections]
   ready: { tcp: client }
   client: redis
 load:
