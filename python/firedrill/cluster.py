@@ -275,6 +275,12 @@ class Fault:
             raise NeverRecovered(f"not recovered from {self.id} within {timeout} s: {recovery}")
         return recovery
 
+    def recovery(self):
+        """Returns the final `Recovery` from this fault, with its stages. Call `Cluster.finish` first."""
+        if self._cluster.result is None:
+            raise Error("the stages are known only at the end; call `finish` on the cluster first")
+        return Recovery(row for row in self._cluster.result.recovery if row.fault == self.id)
+
     def heal(self):
         """Heals the fault and waits for confirmation. Does nothing if it has ended."""
         try:

@@ -56,7 +56,8 @@ class MatrixDriver(Driver):
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         async with self.http.request(method, url, params=query, json=body, headers=headers) as response:
             if response.status >= 400:
-                raise (ServerError if response.status >= 500 else Rejected)(f"status {response.status}")
+                status = f"status {response.status}"
+                raise ServerError(f"{status}: {await response.text()}") if response.status >= 500 else Rejected(status)
             return await response.json()
 
     async def set_up(self, logs, sessions):

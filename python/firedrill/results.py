@@ -1,6 +1,7 @@
 """Recovery metrics that tests can compare with numbers."""
 
 import math
+from dataclasses import dataclass
 
 from .v1.results_pb2 import NOT_MEASURED_NEVER, NOT_MEASURED_NOT_APPLICABLE
 
@@ -45,10 +46,20 @@ class Time:
         return "<never>" if math.isinf(self.low) else f"<{self.low:.3f} to {self.high:.3f} s>"
 
 
+@dataclass(frozen=True)
+class Stage:
+    """One part of a recovery: its `kind`, such as "election", its `length`, and the `evidence` that ends it."""
+
+    kind: str
+    length: Time
+    evidence: str
+
+
 class Recovery:
     """The effect of one fault on clients. Each `Time` is the maximum over the operation classes.
 
-    `rows` holds a `firedrill.v1.Recovery` for each class, with further metrics.
+    `rows` holds a `firedrill.v1.Recovery` for each class, with further metrics. `stages` is a list of `Stage`: the
+    consecutive parts of `time_to_recover`. It is empty until the cluster has finished; see `Fault.recovery`.
     """
 
     def __init__(self, rows):
@@ -59,6 +70,8 @@ class Recovery:
         self.time_to_recover = Time.longest(row.time_to_recover_ms for row in self.rows)
         self.worst_gap = Time.longest(row.worst_gap_ms for row in self.rows)
         self.downtime = Time.longest(row.downtime_ms for row in self.rows)
+        longest = max((row.stages for row in self.rows if row.stages), key=lambda stages: stages[-1].to_ms, default=[])
+        self.stages = [Stage(it.kind, Time.longest([it.length_ms]), it.evidence) for it in longest]
 
     def __repr__(self):
-        return ", ".join(f"{name} {time}" for name, time in vars(self).items() if name != "rows")
+        return ", ".join(f"{name} {time}" for name, time in vars(self).items() if isinstance(time, Time))

@@ -8,6 +8,7 @@ mod agent;
 mod batch;
 mod catalogue;
 mod check;
+mod cluster;
 mod compare;
 mod completions;
 mod doctor;
@@ -84,6 +85,9 @@ enum Command {
     Matrix(matrix::Args),
     /// Search random fault schedules for violations and slow recoveries, and shrink what fails
     Explore(explore::Args),
+    /// Keep systems and their load running, and inject faults by hand
+    #[command(subcommand, after_help = cluster::EXAMPLES)]
+    Cluster(cluster::Command),
     /// Check that an earlier run's scenario still resolves to the same plan, and optionally rerun it
     Replay(replay::Args),
     /// Serve the controller over gRPC
@@ -165,6 +169,7 @@ fn dispatch(command: Command) -> error::Ended {
         Command::Run(args) => Ok(run::main(&args)),
         Command::Matrix(args) => matrix::main(&args),
         Command::Explore(args) => explore::main(&args),
+        Command::Cluster(command) => cluster::main(command),
         Command::Replay(args) => replay::main(&args),
         Command::Serve(args) => serve::main(&args),
         Command::Validate(args) => validate::main(&args),

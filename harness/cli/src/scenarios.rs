@@ -44,6 +44,22 @@ pub(crate) fn built_in_group(group: &str) -> impl Iterator<Item = PathBuf> {
     built_in().into_iter().filter(move |path| path.starts_with(&dir))
 }
 
+/// Makes the paths in `document` that start at the file of `loaded` absolute, so that `document` can be saved anywhere.
+pub(crate) fn make_paths_absolute(document: &mut serde_json::Value, loaded: &LoadedScenario) {
+    for (name, _) in loaded.scenario.systems() {
+        for key in ["compose", "tls/ca"]
+            .into_iter()
+            .flat_map(|key| [format!("/system/{key}"), format!("/systems/{name}/{key}")])
+        {
+            if let Some(serde_json::Value::String(relative)) = document.pointer_mut(&key)
+                && let Ok(absolute) = std::path::absolute(Path::new(&loaded.path).with_file_name(&relative))
+            {
+                *relative = absolute.display().to_string();
+            }
+        }
+    }
+}
+
 /// Resolves `name` as a path, then as the name of a scenario under [`DEFAULT_DIR`], then as that of a built-in one.
 pub(crate) fn find(name: &str) -> Option<PathBuf> {
     let path = Path::new(name);

@@ -191,7 +191,8 @@ fn tls(args: &Args) -> Result<Option<ServerTlsConfig>, FileError> {
     }))
 }
 
-struct RemoveOnDrop(PathBuf);
+/// Removes a token file.
+pub(crate) struct RemoveOnDrop(pub(crate) PathBuf);
 
 impl Drop for RemoveOnDrop {
     fn drop(&mut self) {

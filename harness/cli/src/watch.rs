@@ -217,7 +217,7 @@ pub(crate) fn violation_line(violation: &wire::Violation) -> String {
     )
 }
 
-fn fault_line(fault: &wire::FaultChanged) -> String {
+pub(crate) fn fault_line(fault: &wire::FaultChanged) -> String {
     let evidence = if fault.evidence.is_empty() {
         String::new()
     } else {

@@ -1,6 +1,6 @@
 //! The scenarios that `explore` runs, and how they are simplified.
 
-use std::{collections::BTreeSet, path::Path};
+use std::collections::BTreeSet;
 
 use firedrill::{
     plan,
@@ -85,18 +85,7 @@ impl Schedule {
     pub(super) fn of_scenario(loaded: &LoadedScenario) -> Self {
         let mut document = json!(loaded.scenario);
         document["description"] = format!("A fault schedule for {}.", loaded.scenario.name).into();
-        for (name, _) in loaded.scenario.systems() {
-            for key in ["compose", "tls/ca"]
-                .into_iter()
-                .flat_map(|key| [format!("/system/{key}"), format!("/systems/{name}/{key}")])
-            {
-                if let Some(Value::String(relative)) = document.pointer_mut(&key)
-                    && let Ok(absolute) = std::path::absolute(Path::new(&loaded.path).with_file_name(&relative))
-                {
-                    *relative = absolute.display().to_string();
-                }
-            }
-        }
+        scenarios::make_paths_absolute(&mut document, loaded);
         for (index, own) in loaded.scenario.steps.iter().enumerate() {
             let step = &mut document["steps"][index];
             if let Some(outcome) = step[own.fault.kind()].get_mut("expect_outcome") {

@@ -5,6 +5,7 @@ use firedrill::controller::{
     describe_operation_change,
 };
 use firedrill::workload::caller::CallerOperation;
+use firedrill_core::history::ProcessChange;
 use firedrill_core::{
     base::Nanos,
     history::{MigrationChange, MigrationEnd, Outcome, Phase},
@@ -206,7 +207,16 @@ pub(super) fn node(node: NodeInfo) -> wire::Node {
         term: it.term,
     });
     let endpoints = node.endpoints.into_iter();
+    let (state, pid) = node
+        .process
+        .map_or((wire::ProcessState::Unspecified, 0), |it| match it.change {
+            ProcessChange::Started | ProcessChange::Continued => (wire::ProcessState::Running, it.pid),
+            ProcessChange::Stopped { .. } => (wire::ProcessState::Frozen, it.pid),
+            ProcessChange::Ended { .. } => (wire::ProcessState::Down, 0),
+        });
     wire::Node {
+        state: state.into(),
+        pid,
         name: node.name,
         system: node.system,
         zone: node.zone,

@@ -3,7 +3,7 @@
 use firedrill::{
     analysis::metrics::{
         Measurement,
-        recovery::{ALL_CLIENTS, Row},
+        recovery::{ALL_CLIENTS, Row, Stage},
     },
     controller::RunOutcome,
 };
@@ -92,6 +92,16 @@ fn measurement(measurement: Measurement) -> wire::Measurement {
     wire::Measurement { result: Some(result) }
 }
 
+fn stage(stage: &Stage) -> wire::Stage {
+    wire::Stage {
+        kind: stage.kind.name().to_owned(),
+        from_ms: stage.from_ms,
+        to_ms: stage.to_ms,
+        length_ms: Some(measurement(stage.length())),
+        evidence: stage.evidence.clone(),
+    }
+}
+
 pub(super) fn recovery(row: &Row) -> wire::Recovery {
     /// The fields have the same names on both sides.
     macro_rules! with_metrics {
@@ -100,6 +110,7 @@ pub(super) fn recovery(row: &Row) -> wire::Recovery {
                 fault: row.fault.clone(),
                 system: row.system.clone(),
                 operation_class: row.class.to_string(),
+                stages: row.stages.iter().map(stage).collect(),
                 $($name: Some(measurement(row.$name)),)*
             }
         };

@@ -75,6 +75,7 @@ fn start_request<T>(method: &'static str, request: &Request<T>, it: wire::StartR
         backend: it.backend,
         keep_data: it.keep_data,
         fail_fast: it.fail_fast,
+        reproduce: None,
         namespace: it.namespace,
         dir: (!it.out_dir.is_empty()).then(|| PathBuf::from(it.out_dir)),
     };

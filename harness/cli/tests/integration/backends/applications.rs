@@ -46,7 +46,7 @@ pub(super) fn serve(address: &str, store: &str) {
                         roles::print_line(&format!("failed {item}"));
                     }
                     let status = if is_stored { 200 } else { 503 };
-                    let response = format!("HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+                    let response = format!("HTTP/1.1 {status} -\r\nconnection: close\r\ncontent-length: 4\r\n\r\nitem");
                     let _ = (&stream).write_all(response.as_bytes());
                 }
             });
@@ -54,11 +54,11 @@ pub(super) fn serve(address: &str, store: &str) {
     });
 }
 
-fn store_command() -> [String; 5] {
+pub(super) fn store_command() -> [String; 5] {
     [&roles::program(), "--listen", "{listen:client}", "--data", "{dir}/data"].map(str::to_owned)
 }
 
-fn scenario(store: &str, steps: Value) -> Value {
+pub(super) fn scenario(store: &str, steps: Value) -> Value {
     json!({
         "version": 2, "name": "shop", "description": "A front on a store.",
         "system": {
@@ -75,7 +75,7 @@ fn scenario(store: &str, steps: Value) -> Value {
     })
 }
 
-fn run(bench: &Bench, scenario: &Value) -> Output {
+pub(super) fn run(bench: &Bench, scenario: &Value) -> Output {
     bench.run(&format!("{scenario:#}"), &["--keep-data"])
 }
 

@@ -20,6 +20,7 @@ mod display;
 mod drills;
 mod drivers;
 mod etcd;
+mod explanations;
 #[cfg(feature = "docker")]
 mod external;
 mod fake_broker;
@@ -203,6 +204,7 @@ pub(crate) fn tests() -> Vec<Test> {
         add!(needs, applications(isolation):
             faults_reach_only_the_dependency_that_they_name,
             request_takes_effect_although_its_reply_is_dropped);
+        add!(needs, explanations(isolation): start_up_delay_of_a_dependency_is_its_own_stage);
     }
     add!([Namespaces], applications:
         moved_name_leads_new_connections_to_another_node,
@@ -211,6 +213,7 @@ pub(crate) fn tests() -> Vec<Test> {
         worker_that_exits_with_status_0_is_reported_and_may_be_restarted,
         worker_that_does_not_work_again_never_passes,
         drill_starts_a_dependency_and_kills_it);
+    add!([Namespaces], explanations: faults_by_hand_get_a_verdict_and_become_a_scenario, nothing_outlives_a_killed_controller);
     add!([Namespaces], missed_faults: namespaces_cut_connections_to_learnt_addresses);
     add!([Namespaces], missed_faults("namespaces"): idle_partition_is_inconclusive);
     add!([], missed_faults("proxy"): idle_partition_is_inconclusive);

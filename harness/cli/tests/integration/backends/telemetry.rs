@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use fake_opentelemetry_collector::{ExportedMetric, ExportedSpan, FakeCollectorServer};
+use fake_opentelemetry_collector::{ExportedLog, ExportedMetric, ExportedSpan, FakeCollectorServer};
 use firedrill::history::{
     FILE_NAME, Recorder, RecorderLimits,
     synthetic::{Effect, OutageSpec, Script},
@@ -37,23 +37,24 @@ const CALLER_SPAN: &str = "00000000000000ab";
 async fn collect(
     command: Command,
     collector: &mut FakeCollectorServer,
-) -> (Output, Vec<ExportedSpan>, Vec<ExportedMetric>) {
+) -> (Output, Vec<ExportedSpan>, Vec<ExportedMetric>, Vec<ExportedLog>) {
     let mut command = tokio::process::Command::from(command);
     let run = tokio::spawn(command.kill_on_drop(true).output());
-    let (mut spans, mut metrics) = (Vec::new(), Vec::new());
+    let (mut spans, mut metrics, mut logs) = (Vec::new(), Vec::new(), Vec::new());
     let drain = async {
         // The collector's queues are small and block the exporters unless drained.
         loop {
             let (ended, before) = (run.is_finished(), spans.len());
             spans.extend(collector.exported_spans(1, Duration::from_millis(100)).await);
             metrics.extend(collector.exported_metrics(0, Duration::ZERO).await);
+            logs.extend(collector.exported_logs(0, Duration::ZERO).await);
             if ended && spans.len() == before {
                 break;
             }
         }
     };
     with_timeout(drain).await;
-    (run.await.unwrap().unwrap(), spans, metrics)
+    (run.await.unwrap().unwrap(), spans, metrics, logs)
 }
 
 /// Returns the ids of the spans that the harness made.
@@ -74,7 +75,7 @@ pub(super) async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
     let mut command = bench.command(&small(KILL).replace("20/s", "60/s"), &[]);
     command.env(ENDPOINT, collector.endpoint());
     command.env("TRACEPARENT", format!("00-{CALLER_TRACE}-{CALLER_SPAN}-01"));
-    let (output, spans, metrics) = collect(command, &mut collector).await;
+    let (output, spans, metrics, logs) = collect(command, &mut collector).await;
     let Run {
         bench,
         text: printed,
@@ -99,6 +100,12 @@ pub(super) async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
         "no node's span is the child of an attempt"
     );
     let fault = &named("firedrill.fault kill").span_id;
+    assert!(
+        run.iter()
+            .any(|span| span.name.starts_with("firedrill.stage ") && span.parent_span_id == *fault)
+    );
+    assert!(logs.iter().all(|log| log.trace_id == CALLER_TRACE), "{logs:#?}");
+    assert!(logs.iter().any(|log| log.span_id == *fault), "{logs:#?}");
     assert!(
         operations
             .iter()
@@ -125,7 +132,7 @@ pub(super) async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
 
     let mut command = bench.firedrill(&["export", "out"]);
     command.env(ENDPOINT, collector.endpoint());
-    let (output, again, _) = collect(command, &mut collector).await;
+    let (output, again, ..) = collect(command, &mut collector).await;
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(harness_spans(&again).len(), again.len());
     assert_eq!(harness_spans(&again), harness_spans(&spans));
@@ -144,7 +151,7 @@ pub(super) async fn traces_of_encrypted_messages_hold_no_plaintext() {
     let load = "load:\n  - { encrypted: { users: 2, devices: 2 }, rate: 20/s }\n";
     let mut command = bench.command(&small(KILL).replace("load:\n", load), &[]);
     command.env(ENDPOINT, collector.endpoint());
-    let (output, spans, metrics) = collect(command, &mut collector).await;
+    let (output, spans, metrics, _) = collect(command, &mut collector).await;
     Run::of(bench, &output, 0, &[]);
     let names = BTreeSet::from_iter(spans.iter().map(|span| &*span.name));
     assert!(names.contains("encrypted attempt"), "{names:?}");
@@ -271,11 +278,11 @@ pub(super) async fn export_uses_each_protocol_with_mutual_tls_and_headers() {
             }
             command
         };
-        let (untrusted, spans, _) = collect(export("client.pem"), &mut grpc).await;
+        let (untrusted, spans, ..) = collect(export("client.pem"), &mut grpc).await;
         assert_eq!(untrusted.status.code(), Some(1), "{protocol}: {}", text(&untrusted));
         assert!(spans.is_empty() && requests.lock().unwrap().is_empty(), "{protocol}");
 
-        let (output, spans, _) = collect(export("server.pem"), &mut grpc).await;
+        let (output, spans, ..) = collect(export("server.pem"), &mut grpc).await;
         assert!(output.status.success(), "{protocol}: {}", text(&output));
         let Some(content_type) = content_type else {
             assert!(spans.iter().any(|span| span.name == "firedrill.outage send"));
