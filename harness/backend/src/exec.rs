@@ -44,7 +44,9 @@ impl ExecSpec {
             name: self.name.to_owned(),
             node: self.process.name.clone(),
             how,
-            output: lines[lines.len().saturating_sub(ERROR_LINES)..].join("\n"),
+            output: firedrill_core::base::log_text::printable_lines(
+                &lines[lines.len().saturating_sub(ERROR_LINES)..].join("\n"),
+            ),
         })
     }
 }

@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use firedrill_core::base::log_text::printable_lines;
 use tokio::sync::oneshot;
 
 /// Maximum line length. Longer lines are copied in pieces.
@@ -46,13 +47,20 @@ impl NodeLog {
             file.seek(SeekFrom::Start(from.max(end.saturating_sub(TAIL_BYTES))))?;
             let mut bytes = Vec::new();
             file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
-            Ok(bytes)
+            // The rest of a secret in a cut line could no longer be recognised.
+            let cut_line = memchr::memchr(b'\n', &bytes).filter(|at| end > from + TAIL_BYTES && at + 1 < bytes.len());
+            Ok(bytes.split_off(cut_line.map_or(0, |at| at + 1)))
         };
         match read() {
             Ok(bytes) if bytes.is_empty() => "(no output)".to_owned(),
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) => format!("(failed to read {}: {error})", self.path.display()),
         }
+    }
+
+    /// Returns the [`tail`](Self::tail) without secrets, for an error to quote.
+    pub(crate) fn printable_tail(&self, from: u64) -> String {
+        printable_lines(&self.tail(from))
     }
 
     /// Returns whether the log contains `text` after `offset`. Moves `offset` past the part that need not be read again.

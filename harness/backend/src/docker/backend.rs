@@ -359,7 +359,7 @@ impl Backend for DockerBackend {
                 if launched.created.take().map(drop).is_some() {
                     self.containers.remove(&node.name).await;
                 }
-                let log = launched.log.tail(launched.log_from);
+                let log = launched.log.printable_tail(launched.log_from);
                 let own = node.image.as_ref().map(|image| image.name.as_str());
                 let remedy = image::remedy(&log, own).filter(|_| matches!(failure, StartFailure::Ended(_)));
                 Err(failure.into_error(node, log, remedy))

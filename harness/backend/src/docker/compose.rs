@@ -330,7 +330,7 @@ fn command_line((program, first): Invocation) -> String {
 /// Returns the last lines of `text`, where the cause of an error usually is.
 fn tail(text: &str) -> String {
     let lines: Vec<&str> = text.trim().lines().collect();
-    lines[lines.len().saturating_sub(LINES)..].join("\n")
+    firedrill_core::base::log_text::printable_lines(&lines[lines.len().saturating_sub(LINES)..].join("\n"))
 }
 
 /// Builds a valid project name: lowercase letters, digits, dashes and underscores.

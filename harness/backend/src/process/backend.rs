@@ -268,7 +268,7 @@ impl Backend for ProcessBackend {
                 self.wait_for_exits(&one, SIGNAL_TIMEOUT).await;
                 let timed_out = matches!(why, StartFailure::TimedOut(_));
                 let hint = self.namespaces().and_then(|it| it.start_hint(&node.name, timed_out));
-                Err(why.into_error(node, launched.log.tail(launched.log_from), hint))
+                Err(why.into_error(node, launched.log.printable_tail(launched.log_from), hint))
             }
         }
     }

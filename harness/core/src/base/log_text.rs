@@ -16,7 +16,7 @@ const TEMPLATE_WORDS_MAX: usize = 24;
 /// The fields that hold the message of a line in JSON, up to the start of their value.
 const MESSAGE_FIELDS: [&str; 4] = [r#""msg":""#, r#""message":""#, r#""msg": ""#, r#""message": ""#];
 /// The value after a name that ends with one of these words is a secret, as in `db_password=hunter2`.
-const SECRET_NAMES: [&str; 7] = [
+const SECRET_NAMES: [&str; 9] = [
     "password",
     "passwd",
     "secret",
@@ -24,6 +24,8 @@ const SECRET_NAMES: [&str; 7] = [
     "api_key",
     "apikey",
     "secret_key",
+    "api-key",
+    "access_key",
 ];
 
 static SECRETS: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -64,6 +66,15 @@ pub fn printable(text: &str) -> String {
     hidden.chars().take(TEXT_CHARS_MAX).collect()
 }
 
+/// Returns several lines, each without colours, control characters and secrets, as in [`printable`].
+#[must_use]
+pub fn printable_lines(text: &str) -> String {
+    let lines = text
+        .split('\n')
+        .map(|line| hide_values(&redact(without_controls(line).trim_end())));
+    Vec::from_iter(lines).join("\n")
+}
+
 fn without_controls(text: &str) -> String {
     let (mut plain, mut letters) = (String::with_capacity(text.len()), text.chars().peekable());
     while let Some(letter) = letters.next() {
@@ -88,22 +99,36 @@ fn hide_values(text: &str) -> String {
 /// Returns the start and the end of the first secret that the shape of `text` gives away.
 fn next_secret(text: &str) -> Option<(usize, usize)> {
     text.match_indices([':', '=', ' ']).find_map(|(at, separator)| {
-        let (name, after) = (text[..at].trim_end_matches(['"', '\'', '\\']), &text[at + 1..]);
+        let (name, after) = (text[..at].trim_end_matches(['"', '\'', '\\', ' ']), &text[at + 1..]);
         if let Some(url) = after.strip_prefix("//") {
-            let (account, _) = url.split(['/', ' ']).next()?.rsplit_once('@')?;
-            return Some((at + 3 + account.find(':')? + 1, at + 3 + account.len()));
+            let (account, _) = url.split(' ').next()?.rsplit_once('@')?;
+            let (user, password) = account.split_once(':')?;
+            // In `http://host:80/a@b`, the `@` is part of the path.
+            let is_port = password.split_once('/').is_some_and(|it| it.0.parse::<u16>().is_ok());
+            return (!user.contains('/') && !is_port).then_some((at + 3 + user.len() + 1, at + 3 + account.len()));
         }
         let is_named = if separator == " " {
-            name.ends_with("Bearer")
+            let word = name.rsplit([' ', '"', '\'']).next()?;
+            word.eq_ignore_ascii_case("bearer") || word.starts_with("--") && is_secret_name(word)
         } else {
             is_secret_name(name)
         };
-        let value = after.trim_start_matches([' ', '"', '\'', '\\']);
-        let start = is_named.then_some(text.len() - value.len())?;
-        let length = match text[..start].ends_with(['"', '\'']) {
-            true => value.find(['"', '\'']),
-            false => value.find([' ', '"', '\'', '&', ',', ';']),
+        let value = is_named.then_some(after)?.trim_start_matches([' ', '>']);
+        // Python puts `b` before the quotes of bytes.
+        let value = value
+            .strip_prefix('b')
+            .filter(|it| it.starts_with(['"', '\'']))
+            .unwrap_or(value);
+        let quote = ["\"", "'", "\\\""].into_iter().find(|it| value.starts_with(it));
+        let value = &value[quote.map_or(0, str::len)..];
+        let length = match quote {
+            Some(quote) => value
+                .match_indices(quote)
+                .map(|it| it.0)
+                .find(|end| !value[..*end].ends_with('\\')),
+            None => value.find([' ', '"', '&']),
         };
+        let start = text.len() - value.len();
         Some((start, start + length.unwrap_or(value.len()))).filter(|(start, end)| end > start)
     })
 }
@@ -206,6 +231,23 @@ mod tests {
         ] {
             assert_eq!(printable(text), expected);
         }
+        for text in [
+            "password = ab",
+            r#"{"password" : "it's \"ab"}"#,
+            r#"{"msg":"{\"token\":\"ab\"}"}"#,
+            "bearer ab",
+            r#"{:password=>"ab"}"#,
+            "password=b'ab'",
+            "password=c;ab",
+            "postgres://u:c/ab@h/db",
+            "--password ab",
+            "X-Api-Key: ab",
+            "AWS_SECRET_ACCESS_KEY=ab",
+        ] {
+            assert!(!printable(text).contains("ab"), "{}", printable(text));
+        }
+        assert_eq!(printable("http://db:80/a@b"), "http://db:80/a@b");
+        assert_eq!(printable_lines("a\r\n  token=\x1b[1mab\n"), "a\n  token=[redacted]\n");
         assert_eq!(printable(&"é".repeat(5000)).chars().count(), TEXT_CHARS_MAX);
     }
 }

@@ -20,7 +20,7 @@ use nix::{
 use tokio::sync::oneshot;
 
 use crate::executable::find_program;
-use firedrill_core::base::log_text::redact;
+use firedrill_core::base::log_text::{printable_lines, redact};
 
 /// A longer line of output is copied in pieces, in bytes.
 const LINE_MAX: u64 = 1 << 20;
@@ -138,7 +138,10 @@ pub fn output_tail(log: &Path) -> String {
             .to_vec();
     }
     match read {
-        Ok(1..) => format!("\nits output ends with:\n{}", String::from_utf8_lossy(&tail).trim_end()),
+        Ok(1..) => format!(
+            "\nits output ends with:\n{}",
+            printable_lines(String::from_utf8_lossy(&tail).trim_end())
+        ),
         Ok(0) | Err(_) => String::new(),
     }
 }
