@@ -9,6 +9,9 @@ system:
   env:
     # More top-level lines for homeserver.yaml.
     CONFIG: ""
+  milestones:
+    # Synapse still handles the requests of clients that have given up.
+    backlog: ["Not sending response to request"]
   init:
     - sh
     - -ec

@@ -15,6 +15,8 @@ pub enum LogMilestone {
     Restart,
     /// A node is connected to its dependency again.
     Reconnect,
+    /// A node has finished a piece of work that had queued up.
+    Backlog,
 }
 
 /// The log lines that end each stage of a recovery. A pattern is text that the line contains, in which `*` stands for any text. For
@@ -34,17 +36,21 @@ pub struct LogMilestones {
     /// Patterns for: a node is connected to its dependency again. Defaults to none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reconnect: Vec<String>,
+    /// Patterns for: a node has finished a piece of work that had queued up, such as a request whose client gave up. Defaults to none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub backlog: Vec<String>,
 }
 
 impl LogMilestones {
     /// Returns each milestone with its key in a scenario and its patterns.
     #[must_use]
-    pub fn all(&self) -> [(LogMilestone, &'static str, &[String]); 4] {
+    pub fn all(&self) -> [(LogMilestone, &'static str, &[String]); 5] {
         [
             (LogMilestone::Detection, "detection", &self.detection),
             (LogMilestone::Election, "election", &self.election),
             (LogMilestone::Restart, "restart", &self.restart),
             (LogMilestone::Reconnect, "reconnect", &self.reconnect),
+            (LogMilestone::Backlog, "backlog", &self.backlog),
         ]
     }
 

@@ -10,7 +10,7 @@ use std::{
 
 use firedrill_core::{
     base::{Nanos, log_text},
-    history::{Class, FaultScope, FaultWindow, LogLine, ProcessChange, SessionChange},
+    history::{Class, FaultScope, FaultWindow, LogLine, Phase, ProcessChange, ProcessEvent, SessionChange},
     plan::LogMilestone,
     target::qualified,
 };
@@ -37,6 +37,8 @@ pub(super) struct Boundary {
     pub(super) at: Nanos,
     pub(super) earliest: Nanos,
     pub(super) latest: Nanos,
+    /// When the step began, if it may overlap the stages before it. For example, a restart can begin before a detection ends.
+    pub(super) began: Option<Nanos>,
     pub(super) evidence: String,
 }
 
@@ -49,8 +51,13 @@ impl Boundary {
             at,
             earliest,
             latest,
+            began: None,
             evidence,
         }
+    }
+
+    fn begun_at(self, began: Option<Nanos>) -> Self {
+        Self { began, ..self }
     }
 }
 
@@ -78,32 +85,43 @@ pub(super) struct OutageEvidence<'a> {
     pub(super) to: Nanos,
     /// That operation may itself have waited for the recovery, so evidence counts until this later time.
     pub(super) until: Nanos,
+    /// An operation that takes longer than this is part of an outage.
+    pub(super) latency_limit: Duration,
 }
 
 impl<'a> OutageEvidence<'a> {
     /// Returns the boundaries in time order.
     pub(super) fn boundaries(&self) -> Vec<Boundary> {
-        let (elected, healed) = (self.election(), self.last_heal());
-        let awaited = healed.filter(|fault| elected.as_ref().is_none_or(|it| self.election_waited_for(it, fault)));
-        let mut found = self.heal_and_restart(awaited, healed.filter(|_| awaited.is_none()));
+        let elected = self.election();
+        let is_needed = |fault: &&FaultWindow| elected.as_ref().is_none_or(|it| self.election_waited_for(it, fault));
+        let awaited = self.heals().filter(is_needed).max_by_key(|it| it.heal_requested);
+        let ignored = Vec::from_iter(self.heals().filter(|it| !is_needed(it)));
+        let mut found = self.heal_and_restart(awaited, &ignored);
+        // A node that is elected before it is ready, as in etcd, holds the election as a part of its restart.
+        let is_part_of_restart = |new: &Elected<'_>| {
+            let is_own = |it: &&ProcessEvent| (it.system.as_str(), it.node.as_str()) == (new.system, new.node);
+            self.starts(&ignored).filter(is_own).any(|it| it.at <= new.boundary.at)
+                && found
+                    .iter()
+                    .any(|it| it.kind == StageKind::Restart && it.at >= new.boundary.at)
+        };
+        let election = elected.as_ref().filter(|it| !is_part_of_restart(it));
         // If only the heal ended the outage, it does not matter when the nodes noticed the fault.
-        if elected.is_some() || found.is_empty() {
-            found.extend(self.detection(elected.as_ref()));
-        }
-        let has_detection = found.iter().any(|it| it.kind == StageKind::Detection);
-        found.extend(elected.as_ref().map(|it| Boundary {
-            kind: if has_detection {
-                StageKind::Election
-            } else {
-                StageKind::Failover
-            },
-            ..it.boundary.clone()
+        let detection = (election.is_some() || found.is_empty())
+            .then(|| self.detection(election))
+            .flatten();
+        let detected = detection.as_ref().map(|it| it.earliest);
+        found.extend(detection.map(|it| it.begun_at(Some(self.from))));
+        found.extend(election.map(|it| Boundary {
+            kind: detected.map_or(StageKind::Failover, |_| StageKind::Election),
+            ..it.boundary.clone().begun_at(detected)
         }));
         found.sort_by_key(|it| it.at);
 
         let last = |found: &[Boundary]| found.last().map_or(self.from, |it| it.at);
         if !found.is_empty() {
-            found.extend(self.reconnection(last(&found), elected.as_ref()));
+            let reconnection = self.reconnection(last(&found), elected.as_ref());
+            found.extend(reconnection.map(|it| it.begun_at(election.map(|new| new.boundary.earliest))));
         }
         found.extend(self.sessions_back(last(&found)));
         found.extend(self.client_timeouts(last(&found)));
@@ -111,14 +129,20 @@ impl<'a> OutageEvidence<'a> {
         let ended_outage = |it: &&FaultWindow| {
             it.heal_requested > Some(last(&found)) && it.healed.is_some_and(|at| self.to <= at.plus(REACTION))
         };
-        if let Some(fault) = healed.filter(|it| awaited.is_none() && ended_outage(it)) {
+        if let Some(fault) = ignored
+            .iter()
+            .copied()
+            .filter(ended_outage)
+            .max_by_key(|it| it.heal_requested)
+        {
             let since = last(&found);
             found.extend(
-                self.heal_and_restart(Some(fault), None)
+                self.heal_and_restart(Some(fault), &[])
                     .into_iter()
                     .filter(|it| it.at > since),
             );
         }
+        found.extend(self.logged_backlog(last(&found)));
         found.extend(self.backlog(last(&found)));
         found
     }
@@ -143,7 +167,24 @@ impl<'a> OutageEvidence<'a> {
 
     fn milestones(&self, milestone: LogMilestone) -> impl Iterator<Item = &'a LogLine> {
         let lines = self.systems().flat_map(|it| &it.clues.milestones);
-        lines.filter(move |it| it.milestone == Some(milestone) && self.covers(it.at))
+        let lines = Vec::from_iter(lines.filter(|it| it.milestone == Some(milestone)));
+        // A line that a healthy system writes too says nothing about the fault. But nodes do open connections all the time.
+        let steady_began = self.history.phases.start(Phase::Steady);
+        let first_fault = self
+            .history
+            .faults
+            .iter()
+            .filter_map(|it| it.requested.or(it.effective))
+            .min();
+        let is_routine = |it: &&&LogLine| {
+            milestone != LogMilestone::Reconnect
+                && steady_began.is_some()
+                && (steady_began..first_fault).contains(&Some(it.at))
+        };
+        let template = |it: &LogLine| log_text::template_id(&it.text);
+        let routine = BTreeSet::from_iter(lines.iter().filter(is_routine).map(|it| template(it)));
+        let lines = lines.into_iter();
+        lines.filter(move |it| self.covers(it.at) && !routine.contains(&template(it)))
     }
 
     /// Returns the earliest time of something that the harness thinks happened no earlier than `since`.
@@ -218,13 +259,11 @@ impl<'a> OutageEvidence<'a> {
         })
     }
 
-    /// Returns the last fault whose heal began during the outage.
-    fn last_heal(&self) -> Option<&'a FaultWindow> {
+    /// Returns the faults whose heal began during the outage.
+    fn heals(&self) -> impl Iterator<Item = &'a FaultWindow> {
         let faults = self.systems().flat_map(|it| self.history.faults_of(&it.name));
-        let healed = faults.filter(|it| it.bursts == 0 && it.healed > it.effective && it.effective.is_some());
-        healed
-            .filter(|it| it.heal_requested.is_some_and(|at| self.covers(at)))
-            .max_by_key(|it| it.heal_requested)
+        let lasted = |it: &FaultWindow| it.effective.is_some() && (it.healed.is_none() || it.healed > it.effective);
+        faults.filter(move |it| it.bursts == 0 && lasted(it) && it.heal_requested.is_some_and(|at| self.covers(at)))
     }
 
     /// Returns whether the heal of `fault` came before the election, and the other nodes could not have held it alone.
@@ -241,25 +280,23 @@ impl<'a> OutageEvidence<'a> {
         fault.heal_requested <= Some(elected.boundary.at) && (is_target || !left_majority)
     }
 
-    /// Returns the heal of `awaited`, and the end of the last restart. The restarts that heal `ignored` do not count.
-    fn heal_and_restart(&self, awaited: Option<&FaultWindow>, ignored: Option<&FaultWindow>) -> Vec<Boundary> {
-        let heals =
-            |fault: &FaultWindow, system: &str, node: &String| fault.system == system && fault.targets.contains(node);
-        let starts = self.systems().flat_map(|it| &it.processes).filter(|it| {
-            it.change == ProcessChange::Started
-                && self.covers(it.at)
-                && !ignored.is_some_and(|fault| heals(fault, &it.system, &it.node))
-        });
-        let restarts = starts.map(|start| {
+    /// Returns the starts of nodes during the outage, apart from those that heal the faults `ignored`.
+    fn starts(&self, ignored: &[&FaultWindow]) -> impl Iterator<Item = &'a ProcessEvent> {
+        self.systems().flat_map(|it| &it.processes).filter(move |it| {
+            it.change == ProcessChange::Started && self.covers(it.at) && !ignored.iter().any(|fault| heals(fault, it))
+        })
+    }
+
+    /// Returns the heal of `awaited`, and the end of the last restart.
+    fn heal_and_restart(&self, awaited: Option<&FaultWindow>, ignored: &[&FaultWindow]) -> Vec<Boundary> {
+        let restarts = self.starts(ignored).map(|start| {
             let (kind, node) = (StageKind::Restart, self.name(&start.system, &start.node));
             let is_own = |it: &&LogLine| (&it.system, &it.node) == (&start.system, &start.node) && it.at > start.at;
             let logged = self
                 .milestones(LogMilestone::Restart)
                 .filter(is_own)
                 .min_by_key(|it| it.at);
-            let ready = awaited
-                .filter(|it| heals(it, &start.system, &start.node))
-                .and_then(|it| it.healed);
+            let ready = awaited.filter(|it| heals(it, start)).and_then(|it| it.healed);
             match (logged, ready.filter(|at| *at > start.at)) {
                 (Some(line), _) => self.logged(kind, line),
                 // A probe can be slower than the clients, who then show when the node was ready.
@@ -275,12 +312,13 @@ impl<'a> OutageEvidence<'a> {
                 (None, None) => Boundary::seen(kind, start.at, start.at, format!("{node} was started again")),
             }
         });
-        let restart = restarts.max_by_key(|it| it.at);
+        let first_start = self.starts(ignored).map(|it| it.at).min();
+        let restart = restarts.max_by_key(|it| it.at).map(|it| it.begun_at(first_start));
         let heal = awaited.and_then(|fault| {
-            let (requested, healed) = (fault.heal_requested?, fault.healed?);
+            let requested = fault.heal_requested?;
             Some(Boundary {
                 // The heal of a node that was down lasts until the node is ready.
-                latest: if restart.is_some() { requested } else { healed },
+                latest: if restart.is_some() { requested } else { fault.healed? },
                 ..Boundary::seen(
                     StageKind::Fault,
                     requested,
@@ -381,9 +419,12 @@ impl<'a> OutageEvidence<'a> {
             .map(|it| it.last_sent)
             .max()
             .filter(|it| *it > since.plus(slack));
-        if others_until.is_some_and(|it| it >= at) || !self.has_early_successes(others_until.unwrap_or(since), at) {
+        let Some(served) = self.served_since(others_until.unwrap_or(since), at) else {
             return Vec::new();
-        }
+        };
+        let others_until = Some(served)
+            .filter(|it| *it > since.plus(slack.max(2 * self.series.width)))
+            .or(others_until);
         let node = last.node.as_deref().unwrap_or_default();
         let evidence = format!(
             "the load kept sending to {node} ({}), and nothing failed elsewhere",
@@ -403,11 +444,26 @@ impl<'a> OutageEvidence<'a> {
             .zip(buckets.into_iter().flatten())
     }
 
-    /// Returns whether operations succeeded in the first half of the time from `from` to `to`.
-    fn has_early_successes(&self, from: Nanos, to: Nanos) -> bool {
-        let middle = from.plus(to.since(from) / 2);
-        self.buckets()
-            .any(|(end, it)| from <= end.minus(self.series.width) && end <= middle && it.done_ok > 0)
+    /// Returns the time from which most successful operations were within their latency limit, until `to`.
+    fn served_since(&self, from: Nanos, to: Nanos) -> Option<Nanos> {
+        let limit_ms = self.latency_limit.as_secs_f64() * 1e3;
+        let buckets = self.buckets().filter(|(end, _)| from < *end && *end <= to);
+        let is_fast = Vec::from_iter(buckets.filter_map(|(end, it)| Some((end, it.p50_ms? <= limit_ms))));
+        // By chance, most operations of one or two buckets can go to the node that the fault holds.
+        let last_slow = is_fast
+            .windows(3)
+            .rposition(|it| it.iter().all(|(_, is_fast)| !is_fast));
+        let (end, _) = is_fast[last_slow.unwrap_or(0)..].iter().find(|it| it.1)?;
+        Some(end.minus(self.series.width).max(from))
+    }
+
+    /// Returns the last line after `since` in which a node says that it works off a queue.
+    fn logged_backlog(&self, since: Nanos) -> Option<Boundary> {
+        let lines = Vec::from_iter(self.milestones(LogMilestone::Backlog).filter(|it| it.at > since));
+        let count: i64 = lines.iter().map(|it| it.count.cast_signed()).sum();
+        let last = lines.into_iter().max_by_key(|it| it.at)?;
+        // With no step before it, most of the time may have passed before the work began.
+        (count >= BACKLOG_MIN && since > self.from).then(|| self.logged(StageKind::Backlog, last))
     }
 
     /// Returns the time after `since` in which the number of waiting operations fell steadily from its peak to at most half of it.
@@ -437,6 +493,13 @@ impl<'a> OutageEvidence<'a> {
         if most < BACKLOG_MIN || 2 * least > most || peaked.max(since).plus(3 * width) >= ended {
             return Vec::new();
         }
+        // New operations wait behind a backlog. If they do not, the number fell only because a constant delay had ended.
+        let is_above_half = |(waiting, end): &&(i64, Nanos)| *end <= ended && 2 * waiting > most + least;
+        let halfway = queue.iter().rfind(is_above_half).map_or(peaked, |it| it.1);
+        let latency = |from: Nanos| self.buckets().filter(|it| it.0 >= from).find_map(|it| it.1.p99_ms);
+        if latency(halfway).map(|ms| 4.0 * ms) < latency(peaked) {
+            return Vec::new();
+        }
         let around = |kind, at: Nanos, evidence| Boundary {
             latest: at.plus(width),
             ..Boundary::seen(kind, at.minus(width), at, evidence)
@@ -454,6 +517,10 @@ impl<'a> OutageEvidence<'a> {
 
 /// How long a node can be ready before its probe succeeds. A readiness command is repeated at this interval.
 const READY_PROBE_DELAY: Duration = Duration::from_millis(100);
+
+fn heals(fault: &FaultWindow, start: &ProcessEvent) -> bool {
+    fault.system == start.system && fault.targets.contains(&start.node)
+}
 
 /// Takes the first boundary of each node, and returns the last of those.
 fn last_of_firsts<K: Ord>(boundaries: impl Iterator<Item = (K, Boundary)>) -> Option<Boundary> {

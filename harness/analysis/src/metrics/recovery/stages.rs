@@ -59,6 +59,7 @@ pub(crate) fn add_stages(
                 from,
                 to,
                 until,
+                latency_limit,
             }
             .boundaries()
         });
@@ -101,6 +102,7 @@ fn stages(
         at,
         earliest: Nanos(at.0.saturating_sub(bound)),
         latest: Nanos(at.0.saturating_add(bound)),
+        began: None,
         evidence: evidence.to_owned(),
     };
     let recovered = Boundary {
@@ -150,6 +152,7 @@ fn between(origin: Nanos, boundaries: Vec<Boundary>) -> Vec<Stage> {
             [ms(boundary.earliest), ms(boundary.latest)],
         );
         let length = to_ms - from_ms;
+        let earliest_start = boundary.began.map_or(began[0], |at| ms(at).clamp(0.0, began[0]));
         stages.push(Stage {
             kind: boundary.kind,
             from_ms,
@@ -157,7 +160,7 @@ fn between(origin: Nanos, boundaries: Vec<Boundary>) -> Vec<Stage> {
             end_interval_ms: ended,
             length_interval_ms: [
                 (ended[0] - began[1]).clamp(0.0, length),
-                (ended[1] - began[0]).max(length),
+                (ended[1] - earliest_start).max(length),
             ]
             .map(rounded),
             evidence: boundary.evidence,

@@ -392,7 +392,7 @@ fn case(number: u64) -> Case {
         },
         time_to_recover_ms: ms(length),
         time_to_impact_ms: match effect {
-            Effect::Stall | Effect::Slow(_) => 50.0,
+            Effect::Stall | Effect::Slow(_) | Effect::Queue => 50.0,
             Effect::Refuse | Effect::Errors(_) => 0.0,
         },
         gap_ms: matches!(effect, Effect::Refuse | Effect::Stall).then(|| ms(longest)),

@@ -24,6 +24,8 @@ pub enum Effect {
     Errors(f64),
     /// Latency is multiplied by this factor.
     Slow(f64),
+    /// Requests queue up for half of the outage, and are then worked off in order at twice their rate.
+    Queue,
 }
 
 /// One scripted outage.
@@ -422,6 +424,7 @@ impl Script {
             }
             Some((Effect::Errors(_), _)) => ok(sent.plus(latency)),
             Some((Effect::Slow(factor), _)) => ok(sent.plus(latency.mul_f64(factor))),
+            Some((Effect::Queue, end)) => ok(sent.plus(latency + end.since(sent) / 2)),
             Some((Effect::Stall, end)) if end < sent.plus(TIMEOUT) => ok(end.plus(latency)),
             // Half of the requests that time out still take effect.
             Some((Effect::Stall, end)) => {

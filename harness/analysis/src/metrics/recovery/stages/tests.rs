@@ -1,18 +1,18 @@
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class, Event, LogLine,
+        Class, Event, LogLine, ProcessChange, ProcessEvent,
         synthetic::{Effect, OutageSpec, Script},
     },
-    plan::LogMilestone::{self, Detection, Election, Reconnect},
+    plan::LogMilestone::{self, Backlog, Detection, Election, Reconnect, Restart},
 };
 
 use crate::verdict::{BudgetVerdict, RunAnalysis, analyze_events};
 
-/// Analyzes a fault from 5 s to 9 s that refuses all operations, with log lines at these times in milliseconds.
-fn analysis(lines: &[(u64, LogMilestone)], budget: &str) -> RunAnalysis {
+/// Analyzes a fault from 5 s to 9 s, with log lines at these times in milliseconds. A node that logs a restart starts at 5.5 s.
+fn analysis(effect: Effect, lines: &[(u64, LogMilestone)], budget: &str) -> RunAnalysis {
     let script = Script {
-        outages: vec![OutageSpec::ms(5000, 9000, Effect::Refuse)],
+        outages: vec![OutageSpec::ms(5000, 9000, effect)],
         ..Script::default()
     };
     let (mut header, mut events) = (script.header(), script.events());
@@ -30,12 +30,21 @@ fn analysis(lines: &[(u64, LogMilestone)], budget: &str) -> RunAnalysis {
             milestone: Some(milestone),
         })
     }));
+    events.extend(lines.iter().filter(|it| it.1 == Restart).map(|_| {
+        Event::Process(ProcessEvent {
+            at: Nanos::from_millis(5500),
+            system: "main".to_owned(),
+            node: "n2".to_owned(),
+            pid: 2,
+            change: ProcessChange::Started,
+        })
+    }));
     analyze_events(header, events, None)
 }
 
 /// Returns each stage of at least 100 ms, with its end in tenths of a second.
-fn stages(lines: &[(u64, LogMilestone)]) -> Vec<(&'static str, f64)> {
-    let analysis = analysis(lines, "send.downtime < 1m");
+fn stages_of(effect: Effect, lines: &[(u64, LogMilestone)]) -> Vec<(&'static str, f64)> {
+    let analysis = analysis(effect, lines, "send.downtime < 1m");
     let row = analysis
         .rows()
         .find(|it| it.class == Class::Send && !it.stages.is_empty())
@@ -43,6 +52,29 @@ fn stages(lines: &[(u64, LogMilestone)]) -> Vec<(&'static str, f64)> {
     assert_eq!(row.stages.last().map(|it| it.to_ms), row.time_to_recover_ms.value());
     let long = row.stages.iter().filter(|it| it.to_ms - it.from_ms >= 100.0);
     long.map(|it| (it.kind.name(), (it.to_ms / 100.0).round())).collect()
+}
+
+fn stages(lines: &[(u64, LogMilestone)]) -> Vec<(&'static str, f64)> {
+    stages_of(Effect::Refuse, lines)
+}
+
+#[test]
+fn queue_that_is_worked_off_is_a_backlog_but_a_constant_delay_is_not() {
+    let queue = stages_of(Effect::Queue, &[(7000, Election)]);
+    assert_eq!(queue[0], ("failover", 20.0));
+    assert!(matches!(queue[1], ("backlog", 35.0..=40.0)), "{queue:?}");
+    let delay = stages_of(Effect::Slow(350.0), &[(7000, Election)]);
+    assert!(delay.iter().all(|it| it.0 != "backlog"), "{delay:?}");
+}
+
+#[test]
+fn logged_backlog_needs_several_lines_and_ends_at_the_last() {
+    let lines = [7000, 8000, 8100, 8200, 8300, 8500].map(|ms| (ms, if ms == 7000 { Election } else { Backlog }));
+    assert_eq!(
+        stages(&lines),
+        [("failover", 20.0), ("backlog", 35.0), ("unexplained", 40.0)]
+    );
+    assert_eq!(stages(&lines[..5]), [("failover", 20.0), ("unexplained", 40.0)]);
 }
 
 #[test]
@@ -81,9 +113,28 @@ fn budget_on_a_stage_is_not_met_by_missing_evidence() {
         (&all[..2], "send.unexplained_stage < 1s", BudgetVerdict::Fail),
     ] {
         assert_eq!(
-            analysis(lines, budget).budgets[0].verdict,
+            analysis(Effect::Refuse, lines, budget).budgets[0].verdict,
             expected,
             "{budget} with {lines:?}"
         );
     }
+}
+
+#[test]
+fn budget_on_a_stage_is_not_met_by_the_evidence_of_something_else() {
+    let overlap = [(7800, Detection), (8000, Restart), (9000, Election)];
+    let late_restart = [(6000, Detection), (8800, Restart), (9000, Election)];
+    let routine = [(3500, Detection), (5200, Detection), (9000, Election)];
+    for (lines, budget) in [
+        (overlap, "send.restart_stage < 1s"),
+        (late_restart, "send.election_stage < 1s"),
+        (routine, "send.detection_stage < 1s"),
+    ] {
+        let verdict = analysis(Effect::Refuse, &lines, budget).budgets[0].verdict;
+        assert_eq!(verdict, BudgetVerdict::Unknown, "{budget}");
+    }
+    assert_eq!(
+        stages(&[(8000, Detection), (8500, Election), (9000, Restart)]),
+        [("restart", 40.0)]
+    );
 }
