@@ -28,6 +28,8 @@ struct Step {
     /// The start and the width of its bar, in percent of the outage.
     start: f64,
     percent: f64,
+    /// That width as a whole number.
+    share: String,
     evidence: String,
 }
 
@@ -43,6 +45,7 @@ fn waterfall(analysis: &RunAnalysis, outage: &ExplainedOutage) -> Waterfall {
         length: stage.length().with_bound(),
         start: tenths(100.0 * stage.from_ms / outage.length_ms().max(0.001)),
         percent: tenths(outages::percent(outage, stage)),
+        share: format!("{:.0} %", outages::percent(outage, stage)),
         evidence: outages::cut(outages::evidence(stage), 200),
     });
     let since_fault = |at_ms: f64| format!("{:+.2} s", (at_ms - outage.from_ms) / 1e3);

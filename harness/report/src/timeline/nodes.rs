@@ -132,6 +132,8 @@ pub(crate) fn logs(analysis: &RunAnalysis, from: Nanos) -> Logs {
 
 /// Returns a line from the start of its message, so that the fields before it do not fill the page.
 fn shortened(line: &str) -> String {
-    let start = line.find(log_text::message(line)).unwrap_or(0);
-    cut(&line[start..], LINE_CHARS_MAX)
+    let message = log_text::message(line);
+    let rest = line.split_once(message).map_or("", |it| it.1);
+    let fields = rest.trim_start_matches(['"', ',']).trim_end_matches('}');
+    cut(format!("{message}  {fields}").trim_end(), LINE_CHARS_MAX)
 }
