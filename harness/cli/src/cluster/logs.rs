@@ -6,7 +6,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{Exit, RunClock, did_you_mean, log_text},
+    base::{Exit, RunClock, did_you_mean},
     target::split_qualified,
 };
 
@@ -52,7 +52,7 @@ impl Log {
                 lines.push(format!(
                     "{} | {}\n",
                     self.node,
-                    log_text::printable(&String::from_utf8_lossy(&self.partial))
+                    String::from_utf8_lossy(&self.partial).trim_end()
                 ));
                 self.partial.clear();
             }

@@ -103,6 +103,12 @@ fn answer<T>(result: Result<tonic::Response<T>, tonic::Status>) -> Ended<T> {
         let exit = match status.code() {
             Code::InvalidArgument => Exit::Invalid,
             Code::NotFound | Code::FailedPrecondition | Code::Aborted => Exit::Usage,
+            Code::Unavailable | Code::Unknown => {
+                return fail(
+                    Exit::Internal,
+                    format!("the cluster does not answer: {}", status.message()),
+                );
+            }
             _ => Exit::Internal,
         };
         fail(exit, status.message())

@@ -47,7 +47,10 @@ impl SystemTarget {
         let known = ALL.iter().map(|it| it.name).chain(systems.keys().map(String::as_str));
         Err(TargetError::Unknown {
             name: self.system.clone(),
-            hint: did_you_mean(&self.system, known),
+            hint: match self.system.strip_prefix('n').map(str::parse::<u32>) {
+                Some(Ok(_)) => format!("name one node as `{{ node: {} }}`", self.system),
+                _ => did_you_mean(&self.system, known),
+            },
         })
     }
 }

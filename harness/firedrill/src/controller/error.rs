@@ -62,9 +62,7 @@ pub enum RunError {
     #[error("unknown run `{0}`; ListRuns lists the known runs")]
     NotFound(String),
     /// The run has no active fault with this ID.
-    #[error(
-        "no active fault `{0}` in this run; fault IDs are in the run's events, and ListFaults lists the fault kinds"
-    )]
+    #[error("no active fault `{0}` in this run; fault IDs are in the run's events and in `firedrill cluster status`")]
     NoSuchFault(String),
     /// The run has no file of this name.
     #[error("no artifact `{0}` in this run; ListArtifacts lists them")]

@@ -425,8 +425,8 @@ fn lease_of(step: &Step, lease: Duration) -> Result<Duration, RunError> {
         (Some(_), ..) => reject("at"),
         (_, Some(_), _) => reject("when"),
         (_, _, Some(after)) if after.get() > lease => Err(RunError::Invalid(format!(
-            "`heal_after: {after}` exceeds the lease of {} ms, which would end the fault first; request a \
-             longer lease",
+            "`heal_after: {after}` exceeds the lease of {} ms, which would end the fault first; shorten it, or \
+             request a longer lease in the gRPC call",
             lease.as_millis()
         ))),
         (_, _, Some(after)) => Ok(after.get()),
