@@ -77,6 +77,9 @@ def test_own_load_measures_an_outage_of_known_length(firedrill):
     assert measured.high > max(slow) - after > 1 and measured.low < ended_by - before, measured
     with pytest.raises(Failed, match="budget request.time_to_recover < 1s is exceeded"):
         cluster.finish()
+    # The only node was frozen, so the outage lasted until the heal.
+    longest = max(fault.recovery().stages, key=lambda stage: stage.length.low)
+    assert (longest.kind, longest.evidence) == ("fault", f"fault {fault.id} was healed")
 
 
 def test_impact_after_the_wait_for_recovery_is_inconclusive(firedrill):

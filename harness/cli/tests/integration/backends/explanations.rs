@@ -178,5 +178,7 @@ pub(super) fn nothing_outlives_a_killed_controller() {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).unwrap();
     wait_until(&|| survivors() == 0);
     assert!(!shell.wait().unwrap().success());
+    // The nodes can be gone a moment before the controller's own files are closed.
+    wait_until(&|| cluster.0.output(&["cluster", "status"]).status.code() != Some(1));
     cluster.expect(&["status"], 2, &["no cluster `default`"]);
 }

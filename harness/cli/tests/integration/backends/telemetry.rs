@@ -72,7 +72,9 @@ pub(super) async fn run_joins_the_callers_trace_and_export_repeats_its_spans() {
     let mut collector = FakeCollectorServer::start().await.unwrap();
     let bench = Bench::new();
     // At this rate, some operation is certain to be sampled and to meet the fault.
-    let mut command = bench.command(&small(KILL).replace("20/s", "60/s"), &[]);
+    // The kill of a leader alone may cause no outage, and then there are no stages.
+    let scenario = small(&KILL.replace("leader", "all")).replace("20/s", "60/s");
+    let mut command = bench.command(&scenario, &[]);
     command.env(ENDPOINT, collector.endpoint());
     command.env("TRACEPARENT", format!("00-{CALLER_TRACE}-{CALLER_SPAN}-01"));
     let (output, spans, metrics, logs) = collect(command, &mut collector).await;
