@@ -7,4 +7,4 @@ load:
 steps:
   - at: 1s
     drop_reply: { from: main, to: db, request: "INSERT INTO events ", limit: 3 }
-    heal_after: 3s
+    heal_after: 5s
