@@ -17,6 +17,8 @@ system:
     detection: ["Starting an election, since we've seen no PRIMARY"]
     election: [Transition to primary complete]
     restart: ['"msg":"Waiting for connections"']
+    # A secondary that still waits for a frozen primary acknowledges nothing, so majority writes stall after the election.
+    reconnect: [Changed sync source]
   ready: { tcp: client }
   driver: [firedrill-driver-mongodb]
   # The client connects to the names that the members announce.
