@@ -8,6 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from itertools import accumulate
 from json import dumps
 
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Span, Status
@@ -20,16 +21,20 @@ def attributes(message):
 
 
 class Bridge(ThreadingHTTPServer):
-    """`spans` holds (resource attributes, span) pairs, and `samples` the latest value of each series."""
+    """`spans` holds (resource attributes, span) pairs, `logs` the log records, and `samples` the latest value of each series."""
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.spans, self.samples = [], {}
+        self.spans, self.logs, self.samples = [], [], {}
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def add_spans(self, body):
         for group in ExportTraceServiceRequest.FromString(body).resource_spans:
             self.spans += [(attributes(group.resource), span) for scope in group.scope_spans for span in scope.spans]
+
+    def add_logs(self, body):
+        for group in ExportLogsServiceRequest.FromString(body).resource_logs:
+            self.logs += [record for scope in group.scope_logs for record in scope.log_records]
 
     def add_metrics(self, body):
         for group in ExportMetricsServiceRequest.FromString(body).resource_metrics:
@@ -55,7 +60,7 @@ class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_POST(self):
-        add = {"/v1/traces": self.server.add_spans, "/v1/metrics": self.server.add_metrics}[self.path]
+        add = {"/v1/traces": self.server.add_spans, "/v1/metrics": self.server.add_metrics, "/v1/logs": self.server.add_logs}[self.path]
         add(self.rfile.read(int(self.headers["Content-Length"])))
         self.answer(b"")
 

@@ -153,6 +153,7 @@ def check_traces(api, bridge, run, window, screenshots, jaeger, zipkin):
     wait_for("the run's trace in Jaeger", lambda: len(get(f"{jaeger}/api/traces/{run['trace_id']}")[0]["spans"]) == len(own))
     assert len(own) < 50, f"the run's trace has {len(own)} spans"
     kill = next(span for span in own if span.name == "firedrill.fault kill")
+    assert {record.trace_id.hex() for record in bridge.logs} == {run["trace_id"]}, "the log lines are not tied to the run's trace"
     spans = [span for _, span in bridge.spans if span.trace_id.hex() == message["traceID"].zfill(32)]
     assert kill.span_id in [link.span_id for span in spans if not span.parent_span_id for link in span.links]
     for key in ("messaging.message.id", "messaging.system.name"):
