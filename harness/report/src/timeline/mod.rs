@@ -30,7 +30,7 @@ const FIXED_COLOURS: [Class; 5] = [Class::Send, Class::Deliver, Class::Put, Clas
 /// Number of colours in the palette for the other classes.
 const OTHER_COLOURS: usize = 5;
 /// A point of a rate covers about this many operations, as long as the whole run keeps [`POINTS_MIN`] points.
-const OPERATIONS_PER_POINT: f64 = 3.0;
+const OPERATIONS_PER_POINT: f64 = 6.0;
 const POINTS_MIN: f64 = 12.0;
 
 /// The charts of a run.

@@ -35,7 +35,9 @@ pub(super) fn lanes(history: &History, system: &SystemView) -> Vec<Lane> {
             .or_default()
             .push((event.at, true, label, colour));
     }
-    for sample in &system.observed {
+    // Some systems have no status to ask for.
+    let has_status = system.observed.iter().any(|it| it.status.is_some());
+    for sample in system.observed.iter().filter(|_| has_status) {
         let (label, colour) = match (&sample.status, sample.groups()) {
             (None, _) => ("no answer", "unknown"),
             (_, []) => ("running", "soft"),
