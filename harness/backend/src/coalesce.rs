@@ -82,6 +82,10 @@ impl<K: Ord, V> Coalescer<K, V> {
         state.waiting = Some(Burst { since, count, ..new });
     }
 
+    pub(crate) fn knows(&self, key: &K) -> bool {
+        self.keys.contains_key(key)
+    }
+
     /// Returns whether [`Coalescer::flush_if_due`] has work to do, now or later.
     pub(crate) const fn has_waiting(&self) -> bool {
         self.flush_at.is_some()

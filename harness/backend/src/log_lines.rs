@@ -19,7 +19,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{Nanos, RunClock, log_text},
+    base::{Nanos, RateLimit, RunClock, log_text},
     history::{Event, LogLine, Recorder},
     plan::{LogMilestone, LogMilestones},
 };
@@ -36,6 +36,8 @@ const READ_BYTES_MAX: usize = 256 << 10;
 const BACKLOG_BYTES_MAX: u64 = 8 << 20;
 /// The rest of a longer line is ignored.
 const LINE_BYTES_MAX: usize = 2048;
+/// How many new templates of one shape count each second. A flood with a new name in each line must not crowd out other lines.
+const NEW_TEMPLATES_PER_S: u32 = 20;
 
 /// The text of a line, and the milestone that it matches.
 type Line = (String, Option<LogMilestone>);
@@ -50,6 +52,8 @@ pub struct LogScanner {
     partial: Vec<u8>,
     /// By template. Milestones have their own limit, so that a flood of other lines cannot hold them back.
     lines: [Coalescer<(u64, Option<LogMilestone>), Line>; 2],
+    /// By shape, which is a short hash of a template's first word and its number of words.
+    new_templates: BTreeMap<u8, RateLimit>,
 }
 
 impl LogScanner {
@@ -71,6 +75,7 @@ impl LogScanner {
             recorder,
             partial: Vec::new(),
             lines: Default::default(),
+            new_templates: BTreeMap::new(),
         }
     }
 
@@ -86,7 +91,21 @@ impl LogScanner {
             self.partial.clear();
             if !text.trim().is_empty() {
                 let milestone = self.milestones.find(&text);
-                let key = (log_text::template_id(&text), milestone);
+                let mut key = (log_text::template_id(&text), milestone);
+                if milestone.is_none() && !self.lines[0].knows(&key) {
+                    let template = log_text::template(&text);
+                    let mut words = template.split(' ');
+                    let shape = log_text::template_id(words.next().unwrap_or_default())
+                        .wrapping_add(words.count() as u64) as u8;
+                    if !self
+                        .new_templates
+                        .entry(shape)
+                        .or_default()
+                        .admit(at, NEW_TEMPLATES_PER_S)
+                    {
+                        key.0 = shape.into();
+                    }
+                }
                 let emit = &mut recorder_of(&self.recorder, &self.system, &self.node);
                 self.lines[usize::from(milestone.is_some())].add(
                     key,

@@ -11,7 +11,8 @@ use std::{
 use async_trait::async_trait;
 use firedrill_core::{
     base::{RunClock, lock},
-    history::{ProcessChange, ProcessEvent},
+    history::{Event, LogLine, ProcessChange, ProcessEvent, Recorder},
+    plan::LogMilestone,
 };
 use tokio::{
     sync::broadcast::{self, error::RecvError},
@@ -37,6 +38,7 @@ struct State {
     system: String,
     delay: Duration,
     clock: RunClock,
+    recorder: Recorder,
     /// For each node, how often the run has started or ended it. A change ends the supervision of the earlier start.
     requests: Mutex<BTreeMap<String, u64>>,
     restarting: Mutex<BTreeSet<String>>,
@@ -45,12 +47,13 @@ struct State {
 impl Supervised {
     /// Restarts each node of `system` on `backend` when `delay` has passed since its exit.
     #[must_use]
-    pub fn new(backend: Arc<dyn Backend>, system: &str, delay: Duration, clock: RunClock) -> Self {
+    pub fn new(backend: Arc<dyn Backend>, system: &str, delay: Duration, clock: RunClock, recorder: Recorder) -> Self {
         let state = Arc::new(State {
             backend,
             system: system.to_owned(),
             delay,
             clock,
+            recorder,
             requests: Mutex::default(),
             restarting: Mutex::default(),
         });
@@ -105,6 +108,16 @@ impl State {
                 }
             };
             lock(&self.restarting).remove(&spec.name);
+            let at = self.clock.now();
+            self.recorder.record(Event::custom(LogLine {
+                at,
+                since: at,
+                count: 1,
+                system: self.system.clone(),
+                node: LogLine::supervisor_of(&spec.name),
+                text: "the node is ready again".to_owned(),
+                milestone: Some(LogMilestone::Restart),
+            }));
         }
     }
 }

@@ -35,7 +35,13 @@ pub(super) async fn backend_of(
         None => start_backend(plan, &[spec], context).await?,
     };
     Ok(match spec.command().and_then(CommandSpec::restarts_after) {
-        Some(delay) => Arc::new(Supervised::new(backend, &spec.name, delay, context.clock)),
+        Some(delay) => Arc::new(Supervised::new(
+            backend,
+            &spec.name,
+            delay,
+            context.clock,
+            context.recorder.clone(),
+        )),
         None => backend,
     })
 }

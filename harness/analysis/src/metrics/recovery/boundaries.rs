@@ -143,7 +143,20 @@ impl<'a> OutageEvidence<'a> {
             );
         }
         found.extend(self.logged_backlog(last(&found)));
-        found.extend(self.backlog(last(&found)));
+        // A queue also shrinks when the load ends.
+        if self.to < self.history.load_end() {
+            found.extend(self.backlog(last(&found)));
+        }
+        // If the clients may not have needed the heal, their own steps may have begun with the outage.
+        let is_doubtful = |it| self.heals().count() > 1 || !heal_was_needed(self.history, it, self.until);
+        if awaited.is_some_and(is_doubtful) && elected.is_none() {
+            let is_of_clients =
+                |it: &&mut Boundary| matches!(it.kind, StageKind::Reconnect | StageKind::Backoff | StageKind::Backlog);
+            found
+                .iter_mut()
+                .filter(is_of_clients)
+                .for_each(|it| it.began = Some(self.from));
+        }
         found
     }
 
@@ -297,7 +310,10 @@ impl<'a> OutageEvidence<'a> {
                 .filter(is_own)
                 .min_by_key(|it| it.at);
             let ready = awaited.filter(|it| heals(it, start)).and_then(|it| it.healed);
-            match (logged, ready.filter(|at| *at > start.at)) {
+            let supervisor = LogLine::supervisor_of(&start.node);
+            let mut lines = self.systems().flat_map(|it| &it.clues.milestones);
+            let supervised = lines.find(|it| it.system == start.system && it.node == supervisor && it.at > start.at);
+            match (logged, ready.filter(|at| *at > start.at).or(supervised.map(|it| it.at))) {
                 (Some(line), _) => self.logged(kind, line),
                 // A probe can be slower than the clients, who then show when the node was ready.
                 (None, Some(at)) if at > self.until => {
@@ -309,11 +325,19 @@ impl<'a> OutageEvidence<'a> {
                     at,
                     format!("{node} was ready again"),
                 ),
-                (None, None) => Boundary::seen(kind, start.at, start.at, format!("{node} was started again")),
+                // Nothing shows when the node was ready.
+                (None, None) => Boundary {
+                    latest: self.until,
+                    ..Boundary::seen(kind, start.at, start.at, format!("{node} was started again"))
+                },
             }
         });
         let first_start = self.starts(ignored).map(|it| it.at).min();
-        let restart = restarts.max_by_key(|it| it.at).map(|it| it.begun_at(first_start));
+        let last_restart = restarts.reduce(|a, b| Boundary {
+            latest: a.latest.max(b.latest),
+            ..if a.at > b.at { a } else { b }
+        });
+        let restart = last_restart.map(|it| it.begun_at(first_start));
         let heal = awaited.and_then(|fault| {
             let requested = fault.heal_requested?;
             Some(Boundary {
@@ -517,6 +541,29 @@ impl<'a> OutageEvidence<'a> {
 
 /// How long a node can be ready before its probe succeeds. A readiness command is repeated at this interval.
 const READY_PROBE_DELAY: Duration = Duration::from_millis(100);
+
+/// Returns whether there is evidence that clients had to wait for the heal of `fault`: it hit all nodes of its system, or a
+/// dependent node connected to one of its targets between the heal and `until`.
+pub(crate) fn heal_was_needed(history: &History, fault: &FaultWindow, until: Nanos) -> bool {
+    let is_hit = |system: &str, node: &str| {
+        let (name, mut ends) = (
+            qualified(node, system),
+            fault
+                .targets
+                .iter()
+                .flat_map(|it| it.trim_end_matches("/peer").split("->")),
+        );
+        ends.any(|it| it == name || (it == node && system == fault.system))
+    };
+    let mut processes = history
+        .systems
+        .get(&fault.system)
+        .into_iter()
+        .flat_map(|it| &it.processes);
+    let connections = history.systems.values().flat_map(|it| &it.clues.connections);
+    let mut opened = connections.filter(|it| !it.refused && Some(it.at) >= fault.heal_requested && it.since <= until);
+    processes.all(|it| fault.targets.contains(&it.node)) || opened.any(|it| is_hit(&it.to_system, &it.to_node))
+}
 
 fn heals(fault: &FaultWindow, start: &ProcessEvent) -> bool {
     fault.system == start.system && fault.targets.contains(&start.node)

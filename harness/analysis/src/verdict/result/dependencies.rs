@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use firedrill_core::{
     base::{Nanos, millis},
     history::{FaultWindow, Observed},
+    plan::LogMilestone,
     target::split_qualified,
 };
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     metrics::{
         Measurement,
-        recovery::{ALL_CLIENTS, Row},
+        recovery::{ALL_CLIENTS, Row, heal_was_needed},
     },
     window::{History, SystemView},
 };
@@ -94,6 +95,12 @@ pub(super) fn recoveries(history: &History, rows: &[Row]) -> Vec<DependencyRecov
                 let by_heal = fault
                     .ended()
                     .map_or(Measurement::Never, |at| Measurement::between(effective, at, 0));
+                // The dependency's other nodes may have been usable all along.
+                let is_doubtful = own.is_some() && !heal_was_needed(history, fault, history.load_end());
+                let by_heal = by_heal
+                    .value()
+                    .filter(|_| is_doubtful)
+                    .map_or(by_heal, |ms| Measurement::interval(ms, ms, 0.0));
                 let (measured_by, dependency_ms) = (by_clients.map(|it| (RecoverySign::Clients, it)))
                     .or_else(by_leader)
                     .unwrap_or((RecoverySign::Heal, by_heal));
@@ -157,7 +164,17 @@ fn new_leader(history: &History, system: &SystemView, fault: &FaultWindow, effec
             }
         }
     }
-    let sample = last?;
+    let Some(sample) = last else {
+        // Without a status, only the log can show a new leader.
+        let period = effective..fault.ended().unwrap_or(history.load_end());
+        let mut lines = system.clues.milestones.iter().filter(|_| terms.is_empty());
+        let line = lines.find(|it| it.milestone == Some(LogMilestone::Election) && period.contains(&it.at))?;
+        return Some(Measurement::interval(
+            millis(line.at.since(effective)),
+            millis(line.at.since(line.since.max(effective))),
+            0.0,
+        ));
+    };
     let previous = system
         .observed
         .iter()

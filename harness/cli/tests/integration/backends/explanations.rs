@@ -17,8 +17,7 @@ const SECRET: &str = "open-sesame";
 pub(super) fn start_up_delay_of_a_dependency_is_its_own_stage(isolation: &str) {
     let steps = json!([{ "at": "0s", "kill": "db.n1", "heal_after": "700ms" }]);
     let (bench, mut scenario) = (Bench::new(), scenario("{db.n1.address:client}", steps));
-    let script =
-        r#"seq -f 'loading row %g' 20000; sleep 1.5; echo "warm with $DB_PASSWORD at $(date +%s%N)"; exec "$@""#;
+    let script = r#"seq -f 'hello %g' 9000 | tr 0-9 a-j; echo a rare line; sleep 0.3; seq -f 'loading row %g' 20000; sleep 1.5; echo "warm with $DB_PASSWORD at $(date +%s%N)"; exec "$@""#;
     let db = &mut scenario["systems"]["db"];
     db["command"] = ["sh", "-c", script, "sh"]
         .map(str::to_owned)
@@ -68,6 +67,7 @@ pub(super) fn start_up_delay_of_a_dependency_is_its_own_stage(isolation: &str) {
         "{outage:#}"
     );
     let history = text(&bench.output(&["history", "out", "--type", "log"]));
+    assert!(history.contains("a rare line"));
     assert!(history.contains("warm with") && !history.contains(SECRET) && history.lines().count() < 500);
 }
 

@@ -24,6 +24,14 @@ pub struct LogLine {
     pub milestone: Option<LogMilestone>,
 }
 
+impl LogLine {
+    /// Returns the name of the log in which `restart: on_exit` says that `node` is ready again.
+    #[must_use]
+    pub fn supervisor_of(node: &str) -> String {
+        format!("{node}.supervisor")
+    }
+}
+
 register_event!(LogLine, "log");
 
 /// TCP connections from a node of one system to a node of another.

@@ -9,6 +9,28 @@ use firedrill_core::{
 
 use crate::verdict::{BudgetVerdict, RunAnalysis, analyze_events};
 
+fn line(ms: u64, node: &str, milestone: LogMilestone) -> Event {
+    Event::custom(LogLine {
+        at: Nanos::from_millis(ms),
+        since: Nanos::from_millis(ms - 10),
+        count: 1,
+        system: "main".to_owned(),
+        node: node.to_owned(),
+        text: format!("12:00:{ms} {milestone:?}"),
+        milestone: Some(milestone),
+    })
+}
+
+fn start(ms: u64, node: &str) -> Event {
+    Event::Process(ProcessEvent {
+        at: Nanos::from_millis(ms),
+        system: "main".to_owned(),
+        node: node.to_owned(),
+        pid: 2,
+        change: ProcessChange::Started,
+    })
+}
+
 /// Analyzes a fault from 5 s to 9 s, with log lines at these times in milliseconds. A node that logs a restart starts at 5.5 s.
 fn analysis(effect: Effect, lines: &[(u64, LogMilestone)], budget: &str) -> RunAnalysis {
     let script = Script {
@@ -19,26 +41,8 @@ fn analysis(effect: Effect, lines: &[(u64, LogMilestone)], budget: &str) -> RunA
     header.plan.expect.recovery = vec![budget.parse().unwrap()];
     // Without a heal, only the lines can explain the outage.
     events.retain(|it| lines.is_empty() || !matches!(it, Event::Fault(fault) if fault.at >= Nanos::from_millis(8000)));
-    events.extend(lines.iter().map(|&(ms, milestone)| {
-        Event::custom(LogLine {
-            at: Nanos::from_millis(ms),
-            since: Nanos::from_millis(ms - 10),
-            count: 1,
-            system: "main".to_owned(),
-            node: "n2".to_owned(),
-            text: format!("12:00:{ms} {milestone:?}"),
-            milestone: Some(milestone),
-        })
-    }));
-    events.extend(lines.iter().filter(|it| it.1 == Restart).map(|_| {
-        Event::Process(ProcessEvent {
-            at: Nanos::from_millis(5500),
-            system: "main".to_owned(),
-            node: "n2".to_owned(),
-            pid: 2,
-            change: ProcessChange::Started,
-        })
-    }));
+    events.extend(lines.iter().map(|&(ms, milestone)| line(ms, "n2", milestone)));
+    events.extend(lines.iter().filter(|it| it.1 == Restart).map(|_| start(5500, "n2")));
     analyze_events(header, events, None)
 }
 
@@ -136,5 +140,44 @@ fn budget_on_a_stage_is_not_met_by_the_evidence_of_something_else() {
     assert_eq!(
         stages(&[(8000, Detection), (8500, Election), (9000, Restart)]),
         [("restart", 40.0)]
+    );
+}
+
+/// Returns the verdict on `budget`. The fault is healed at 8.5 s, and a reconnection ends the outage at 9 s.
+fn verdict_with(more: Vec<Event>, budget: &str) -> BudgetVerdict {
+    let script = Script {
+        outages: vec![OutageSpec::ms(5000, 9000, Effect::Refuse)],
+        ..Script::default()
+    };
+    let earlier = Script {
+        outages: vec![OutageSpec::ms(5000, 8500, Effect::Refuse)],
+        ..Script::default()
+    };
+    let (mut header, mut events) = (script.header(), script.events());
+    header.plan.expect.recovery = vec![budget.parse().unwrap()];
+    events.retain(|it| !matches!(it, Event::Fault(_) | Event::Process(_)));
+    events.extend(earlier.events().into_iter().filter(|it| matches!(it, Event::Fault(_))));
+    events.extend(more.into_iter().chain([line(9000, "n2", Reconnect)]));
+    analyze_events(header, events, None).budgets[0].verdict
+}
+
+#[test]
+fn heal_shortens_the_reconnection_only_if_no_other_node_was_up() {
+    let verdicts = [Vec::new(), vec![start(0, "spare")]].map(|it| verdict_with(it, "send.reconnect_stage < 1s"));
+    assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+}
+
+#[test]
+fn restart_by_the_supervisor_lasts_until_the_node_is_ready() {
+    let verdicts = [Some(8550), Some(8950), None].map(|ready_ms| {
+        let ready = ready_ms.map(|ms| line(ms, &LogLine::supervisor_of("app"), Restart));
+        verdict_with(
+            [start(8510, "app")].into_iter().chain(ready).collect(),
+            "send.restart_stage < 200ms",
+        )
+    });
+    assert_eq!(
+        verdicts,
+        [BudgetVerdict::Pass, BudgetVerdict::Fail, BudgetVerdict::Unknown]
     );
 }
