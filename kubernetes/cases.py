@@ -47,6 +47,37 @@ def leader_kill(cluster):
     sh(cluster.firedrill, "check", run.directory)
 
 
+def batch_on_pods(cluster, *options):
+    spec = cluster.out / "pod.yaml"
+    spec.write_text("containers: [{ name: runner, image: firedrill:local }]")
+    return cluster.run("chat/fault/leader-kill", options=["--pods", "2", "--pod-spec", spec, *options])
+
+
+def batch_is_gone():
+    return not items("jobs,pods,secrets -n default")
+
+
+@case
+def batch(cluster):
+    run = batch_on_pods(cluster, "--backend", "sim", "--repeat", "10").prints("(2 of 10 runs")
+    assert items("jobs")[0]["spec"]["completionMode"] == "Indexed"
+    cluster.kill(items("pods")[0])
+    run.ends(0, "10 runs, exit 0")
+    summary = json.loads((run.directory / "summary.json").read_text())
+    assert summary["discarded"] and all("pod was lost" in why for why in summary["discarded"].values()), summary["discarded"]
+    assert len({it["seed"] for it in summary["runs"]}) == 10
+    sh(cluster.firedrill, "check", run.directory)
+    until("the Job's removal", batch_is_gone)
+
+
+@case
+def killed_batch(cluster):
+    run = batch_on_pods(cluster, "--repeat", "50").prints("(1 of 50 runs")
+    assert "exit 0" in run.log.read_text(), run.log.read_text()
+    run.process.kill()
+    until("the Job's deadline", batch_is_gone, 120)
+
+
 @case
 def partition(cluster):
     cluster.install()

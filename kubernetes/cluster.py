@@ -38,11 +38,12 @@ class Inconclusive(AssertionError):
 
 
 class Run:
-    """One `firedrill run --backend kubernetes`."""
+    """One `firedrill run --backend kubernetes`, or a batch with `--pods`."""
 
     def __init__(self, firedrill, scenario, directory, options):
         self.directory, self.log = directory, directory.with_suffix(".log")
-        command = [firedrill, "run", scenario, "--backend", "kubernetes", "--out", directory, *options]
+        backend = [] if "--pods" in options else ["--backend", "kubernetes"]
+        command = [firedrill, "run", scenario, *backend, "--out", directory, *options]
         with self.log.open("w") as log:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 

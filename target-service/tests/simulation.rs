@@ -73,17 +73,17 @@ pub(super) fn explore_shrinks_a_violation_to_a_scenario_that_fails() {
 pub(super) fn explore_passes_without_an_injected_bug_and_resumes() {
     let (bench, resume) = (Bench::new(), "--resume=runs/explore-1");
     assert_eq!(explore(&bench, "", &["--runs=1"], 0)["passed"], 1);
-    let journal = bench.read("runs/explore-1/trials.jsonl");
-    bench.write("runs/explore-1/trials.jsonl", journal + "{\"torn");
-    assert_eq!(explore(&bench, "", &["--runs=2", resume], 0)["passed"], 2);
+    let journal = bench.read("runs/explore-1/batch.jsonl");
+    bench.write("runs/explore-1/batch.jsonl", journal + "{\"torn");
+    assert_eq!(explore(&bench, "", &["--runs=2", "--jobs=2", resume], 0)["passed"], 2);
     assert!(
-        !bench.path("runs/explore-1/trial-4").exists(),
+        bench.read("runs/explore-1/batch.jsonl").matches("started").count() == 3,
         "a control and two schedules"
     );
     assert_output(
         &bench.output(&["explore", "scenario.yaml", "--seed=9", resume]),
         2,
-        &["holds another search"],
+        &["holds another batch"],
     );
     assert_eq!(bench.read("runs/explore-1/junit.xml").matches("<testcase").count(), 3);
 }

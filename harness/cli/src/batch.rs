@@ -1,66 +1,26 @@
 //! Batches of runs: their output directories and their combined summary.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
 };
 
-use firedrill_analysis::{
-    checks::Verdict,
-    runs::{Readings, spreads},
-    verdict::RunResult,
-};
+use firedrill_analysis::runs::{Column, Readings, Scorecard, Sweep, SweepRun, describe_runs, spreads};
 use firedrill_core::base::Exit;
 use firedrill_report as report;
 use serde_json::{Value, json};
 
-use crate::error::FileError;
+use crate::{
+    catalogue,
+    error::{Ended, FileError, OrExit as _, fail},
+    github,
+    output::{Format, note, out, out_json},
+    scheduler::{Job, Outcome, describe_settings},
+    threshold::Threshold,
+};
 
-/// A run to execute.
-#[derive(Clone, Debug)]
-pub(crate) struct Job {
-    /// Contents of the scenario file.
-    pub(crate) yaml: String,
-    /// Path of the scenario file, as given.
-    pub(crate) path: String,
-    /// The scenario's name.
-    pub(crate) scenario: String,
-    /// The seed.
-    pub(crate) seed: u64,
-    /// Output directory. With `None`, the controller chooses one.
-    pub(crate) dir: Option<PathBuf>,
-}
-
-/// A finished run.
-#[derive(Clone, Debug)]
-pub(crate) struct Outcome {
-    pub(crate) job: Job,
-    pub(crate) dir: PathBuf,
-    pub(crate) exit: Exit,
-    /// `None` if the run could not be analyzed.
-    pub(crate) result: Option<RunResult>,
-    /// The run's run.json, or null if the run could not be analyzed.
-    pub(crate) run_json: serde_json::Value,
-}
-
-impl Outcome {
-    /// Creates the outcome of a run from its run.json, which is empty if it could not be analyzed.
-    pub(crate) fn new(job: Job, dir: PathBuf, exit: Exit, run_json: &str) -> Self {
-        Self {
-            job,
-            dir,
-            exit,
-            result: serde_json::from_str(run_json).ok(),
-            run_json: serde_json::from_str(run_json).unwrap_or_default(),
-        }
-    }
-
-    fn verdict(&self) -> &'static str {
-        self.result.as_ref().map_or(Verdict::Unknown, |it| it.verdict).as_str()
-    }
-}
-
+const SWEEP_PAGE: &str = "sweep.html";
 const SUMMARY_SCHEMA: &str = "firedrill.summary/v1";
 /// Number of directory names to try before giving up.
 const BATCHES_MAX: u32 = 10_000;
@@ -77,36 +37,75 @@ pub(crate) enum OutputDirError {
     Full { runs: PathBuf, prefix: String },
 }
 
-/// Returns the first job whose scenario and seed repeat an earlier job's. The two would share a directory.
-pub(crate) fn find_duplicate(jobs: &[Job]) -> Option<&Job> {
-    let mut seen = BTreeSet::new();
-    jobs.iter().find(|job| !seen.insert((&job.scenario, job.seed)))
+/// The value of `--shard`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Shard {
+    /// Counts from 1.
+    number: usize,
+    of: usize,
 }
 
-/// Assigns each job its output directory and returns the directory for the batch summary.
-///
-/// Unless `is_batch`, a single job uses `named` itself and has no summary directory. Otherwise jobs go below `named`,
-/// which defaults to a new `runs/batch-N`.
-///
-/// # Errors
-/// Fails if the batch directory cannot be created.
-pub(crate) fn assign_dirs(
-    jobs: &mut [Job],
-    named: Option<&Path>,
-    is_batch: bool,
-) -> Result<Option<PathBuf>, OutputDirError> {
-    if !is_batch && let [job] = jobs {
-        job.dir = named.map(Path::to_owned);
-        return Ok(None);
+impl std::str::FromStr for Shard {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.split_once('/').map(|(number, of)| (number.parse(), of.parse())) {
+            Some((Ok(number @ 1..), Ok(of @ ..=1000))) if number <= of => Ok(Self { number, of }),
+            _ => Err("write I/N with I from 1 to N and N up to 1000, such as 1/4"),
+        }
     }
-    let batch_dir = match named {
-        Some(named) => named.to_owned(),
-        None => create_numbered_dir(Path::new("runs"), "batch")?,
-    };
-    for job in jobs {
-        job.dir = Some(batch_dir.join(&job.scenario).join(job.seed.to_string()));
+}
+
+impl Shard {
+    /// Returns consecutive jobs. Taking every Nth could give each setting of a sweep its own machine.
+    pub(crate) fn select<T>(self, all: &[T]) -> &[T] {
+        &all[all.len() * (self.number - 1) / self.of..all.len() * self.number / self.of]
     }
-    Ok(Some(batch_dir))
+}
+
+/// Fails if two jobs would share a directory.
+pub(crate) fn refuse_duplicates(jobs: &[Job]) -> Ended<()> {
+    let mut seen = BTreeSet::new();
+    jobs.iter().find(|job| !seen.insert(&job.name)).map_or(Ok(()), |job| {
+        let (name, seed) = (
+            format!("{} {}", job.scenario, describe_settings(&job.settings)),
+            job.seed,
+        );
+        fail(
+            Exit::Usage,
+            format!(
+                "{} with seed {seed} is requested twice; name it once, or use --repeat for more seeds",
+                name.trim_end()
+            ),
+        )
+    })
+}
+
+/// Returns whether a scenario runs with different settings.
+pub(crate) fn is_sweep(jobs: &[Job]) -> bool {
+    jobs.windows(2)
+        .any(|it| it[0].scenario == it[1].scenario && it[0].settings != it[1].settings)
+}
+
+/// Returns whether `dir` holds a batch that was stopped or killed, or that has lost a run.
+pub(crate) fn is_incomplete(dir: &Path) -> bool {
+    let summary = fs::read(dir.join("summary.json"))
+        .ok()
+        .and_then(|it| serde_json::from_slice::<Value>(&it).ok());
+    dir.join(crate::scheduler::JOURNAL).exists()
+        && summary.is_none_or(|it| !it["stopped"].is_null() || it["excluded"].as_u64() > Some(0))
+}
+
+pub(crate) fn is_non_empty(dir: &Path) -> bool {
+    fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
+}
+
+/// Returns `named`, or else a new `runs/PREFIX-N`.
+pub(crate) fn directory(named: Option<&Path>, prefix: &str) -> Ended<PathBuf> {
+    named.map_or_else(
+        || create_numbered_dir(Path::new("runs"), prefix).or_exit(Exit::Internal),
+        |it| Ok(it.to_owned()),
+    )
 }
 
 /// Creates the first unused directory `PREFIX-N` in `runs`.
@@ -129,113 +128,220 @@ pub(crate) fn create_numbered_dir(runs: &Path, prefix: &str) -> Result<PathBuf, 
     })
 }
 
-/// Formats the results of a batch for the terminal.
-pub(crate) fn table(done: &[Outcome], exit: Exit) -> String {
-    let mut text = format!("\n{} runs, exit {}\n", done.len(), exit.code());
-    for outcome in done {
-        let (Outcome { job, dir, exit, .. }, verdict) = (outcome, outcome.verdict());
-        text.push_str(&format!(
-            "  {verdict:<8} exit {:<3} {} seed {}  {}\n",
-            exit.code(),
-            job.scenario,
-            job.seed,
-            dir.display()
-        ));
-    }
-    text.push_str(&report::spread_table(&readings(done)));
-    text
-}
-
-fn readings(done: &[Outcome]) -> Readings {
-    let mut readings = Readings::default();
-    for outcome in done {
-        readings.add_run(outcome.result.as_ref());
-    }
-    readings
-}
-
-/// Returns the batch summary as JSON. `stopped` is the reason why the batch ended early.
-pub(crate) fn summary(done: &[Outcome], exit: Exit, stopped: Option<&str>) -> Value {
-    let readings = readings(done);
-    let run = |it: &Outcome| {
-        json!({
-            "scenario": it.job.scenario,
-            "seed": it.job.seed,
-            "dir": it.dir,
-            "verdict": it.verdict(),
-            "exit_code": it.exit.code(),
-        })
+/// Describes a finished run in one line.
+pub(crate) fn line(outcome: &Outcome) -> String {
+    let (verdict, why) = match (&outcome.job.expected, outcome.surprise()) {
+        (Some(_), None) => ("expected", None),
+        (Some(_), surprise) => ("FAILED", surprise),
+        (None, _) => (
+            outcome.verdict(),
+            outcome
+                .reasons
+                .first()
+                .and_then(|it| it.lines().next())
+                .map(str::to_owned),
+        ),
     };
-    let runs = Vec::from_iter(done.iter().map(run));
-    json!({
-        "schema": SUMMARY_SCHEMA,
-        "exit_code": exit.code(),
-        "stopped": stopped,
-        "runs": runs,
-        "excluded": readings.excluded,
-        "inconclusive": readings.inconclusive,
-        "metrics": spreads(&readings),
-    })
+    let why = why.map(|it| format!(": {it:.160}")).unwrap_or_default();
+    let reused = if outcome.is_reused { ", already finished" } else { "" };
+    format!(
+        "{verdict:<8} exit {:<3} {}{reused}{why}",
+        outcome.exit.code(),
+        outcome.dir.display()
+    )
 }
 
-/// Returns whether `top` holds a `summary.json` that no batch wrote.
-pub(crate) fn has_foreign_summary(batch_dir: &Path) -> bool {
-    fs::read(batch_dir.join("summary.json"))
-        .is_ok_and(|text| !serde_json::from_slice::<Value>(&text).is_ok_and(|it| it["schema"] == SUMMARY_SCHEMA))
+/// Returns a run's run.json, or null if the run could not be analyzed.
+pub(crate) fn run_json(outcome: &Outcome) -> Value {
+    serde_json::from_str(&outcome.ended.run_json).unwrap_or_default()
 }
 
-/// Writes `summary.json` into the batch directory.
-///
-/// # Errors
-/// Fails on an I/O error.
-pub(crate) fn write(summary: &Value, batch_dir: &Path) -> Result<(), FileError> {
-    let path = batch_dir.join("summary.json");
-    fs::create_dir_all(batch_dir)
-        .and_then(|()| fs::write(&path, format!("{summary:#}\n")))
-        .map_err(FileError::of("write", &path))
+/// What a batch has found.
+pub(crate) struct Results<'a> {
+    pub(crate) root: &'a Path,
+    pub(crate) done: &'a [Outcome],
+    /// The directory of each attempt that does not count, and the reason.
+    pub(crate) discarded: &'a BTreeMap<String, String>,
+    /// Why the batch ended early.
+    pub(crate) stopped: Option<(Exit, String)>,
+    pub(crate) scorecard: Option<Scorecard>,
+    /// The metric to plot, if the batch is a sweep.
+    pub(crate) plotted: Option<Column>,
+    pub(crate) threshold: Option<Threshold>,
 }
 
-/// Returns the output of `--format json`: run.json for a single run, or the summary with each run.json embedded.
-pub(crate) fn document(done: &[Outcome], mut summary: Value, several: bool) -> Value {
-    if let ([only], false) = (done, several) {
-        return only.run_json.clone();
+impl Results<'_> {
+    fn exit(&self) -> Exit {
+        let runs = self.done.iter().map(Outcome::exit_of_batch);
+        match (
+            &self.threshold,
+            Exit::worst(runs.chain(self.stopped.iter().map(|it| it.0))),
+        ) {
+            (Some(threshold), _) => threshold.exit,
+            (None, Exit::Pass) => self
+                .scorecard
+                .as_ref()
+                .and_then(catalogue::exit_for_gaps)
+                .unwrap_or(Exit::Pass),
+            (None, exit) => exit,
+        }
     }
-    let runs = summary["runs"].as_array_mut();
-    for (run, outcome) in runs.into_iter().flatten().zip(done) {
-        run["run_json"] = outcome.run_json.clone();
+
+    /// In a sweep, each combination counts as a scenario of its own. With `--as-expected`, only verdicts count.
+    fn readings(&self) -> Readings {
+        let mut readings = Readings::default();
+        for Outcome { job, result, .. } in self.done.iter().filter(|it| it.job.expected.is_none()) {
+            let mut result = result.clone();
+            if let Some(result) = result
+                .as_mut()
+                .filter(|_| self.plotted.is_some() && !job.settings.is_empty())
+            {
+                result.scenario = format!("{} {}", job.scenario, describe_settings(&job.settings));
+            }
+            readings.add_run(result.as_deref());
+        }
+        readings
     }
-    summary
+
+    fn sweeps(&self) -> Vec<Sweep> {
+        let Some(column) = self.plotted else { return Vec::new() };
+        let run = |it: &Outcome| {
+            let dir = it.dir.strip_prefix(self.root).unwrap_or(&it.dir).display().to_string();
+            SweepRun::new(it.job.seed, dir, it.exit, it.result.as_deref(), column)
+        };
+        let sweep = |own: &[Outcome]| {
+            let (mut sweep, mut seen) = (
+                Sweep {
+                    scenario: own[0].job.scenario.clone(),
+                    column,
+                    points: Vec::new(),
+                },
+                BTreeSet::new(),
+            );
+            for settings in own.iter().map(|it| &it.job.settings).filter(|it| seen.insert(*it)) {
+                sweep.add_point(
+                    settings.clone(),
+                    own.iter().filter(|it| it.job.settings == *settings).map(run).collect(),
+                );
+            }
+            sweep
+        };
+        self.done
+            .chunk_by(|a, b| a.job.scenario == b.job.scenario)
+            .map(sweep)
+            .collect()
+    }
+
+    /// Writes summary.json and the files of a sweep, prints the results, and returns the exit code.
+    pub(crate) fn publish(&self, format: Format) -> Ended {
+        let (exit, readings, sweeps) = (self.exit(), self.readings(), self.sweeps());
+        let run = |it: &Outcome| {
+            json!({
+                "scenario": it.job.scenario,
+                "settings": it.job.settings,
+                "seed": it.job.seed,
+                "dir": it.dir,
+                "verdict": it.verdict(),
+                "exit_code": it.exit.code(),
+            })
+        };
+        let stopped = self.stopped.as_ref().map(|it| it.1.as_str());
+        let mut summary = json!({
+            "schema": SUMMARY_SCHEMA,
+            "exit_code": exit.code(),
+            "stopped": stopped,
+            "runs": Vec::from_iter(self.done.iter().map(run)),
+            "discarded": self.discarded,
+            "excluded": readings.excluded,
+            "inconclusive": readings.inconclusive,
+            "metrics": spreads(&readings),
+            "sweeps": sweeps,
+            "threshold": self.threshold,
+        });
+        let mut files = vec![("summary.json", format!("{summary:#}\n"))];
+        if !sweeps.is_empty() {
+            let remark = self.threshold.as_ref().map(|it| it.text.as_str()).or(stopped);
+            files.push((SWEEP_PAGE, report::sweep_html(&sweeps, remark).or_exit(Exit::Internal)?));
+            files.push(("sweep.csv", report::sweep_csv(&sweeps)));
+        }
+        for (path, text) in files.into_iter().map(|(name, text)| (self.root.join(name), text)) {
+            fs::write(&path, text)
+                .map_err(FileError::of("write", &path))
+                .or_exit(Exit::Internal)?;
+        }
+        if format == Format::Json {
+            summary["scorecard"] = json!(self.scorecard);
+            for (run, outcome) in summary["runs"].as_array_mut().into_iter().flatten().zip(self.done) {
+                run["run_json"] = run_json(outcome);
+            }
+            out_json(&summary);
+            return Ok(exit);
+        }
+        let text = self.text(exit, &readings, &sweeps);
+        out(&text);
+        if format == Format::Github
+            && let Err(error) = github::append_section("All runs", &text)
+        {
+            note(&format!("failed to write the job summary: {error}"));
+        }
+        Ok(exit)
+    }
+
+    fn text(&self, exit: Exit, readings: &Readings, sweeps: &[Sweep]) -> String {
+        let mut text = format!("\n{}, exit {}\n", describe_runs(self.done.len()), exit.code());
+        if !self.discarded.is_empty() {
+            text += &format!(
+                "  not counted: {}; summary.json says why\n",
+                describe_runs(self.discarded.len())
+            );
+        }
+        let (table, file) = match &self.scorecard {
+            Some(card) => (format!("\n{}", report::scorecard_table(card)), catalogue::HTML_FILE),
+            None if !sweeps.is_empty() => (
+                sweeps
+                    .iter()
+                    .map(|it| format!("\n{}", report::sweep_table(it)))
+                    .collect(),
+                SWEEP_PAGE,
+            ),
+            None => {
+                let others = self
+                    .done
+                    .iter()
+                    .filter(|it| it.surprise().is_some())
+                    .map(|it| format!("  {}\n", line(it)));
+                (
+                    String::from_iter(others) + &report::spread_table(readings),
+                    "summary.json",
+                )
+            }
+        };
+        let threshold = self
+            .threshold
+            .as_ref()
+            .map(|it| format!("\n{}\n", it.text))
+            .unwrap_or_default();
+        format!("{text}{table}{threshold}\n{}\n", self.root.join(file).display())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use firedrill::analysis::metrics::{Measurement, recovery::Row};
+    use firedrill_proto::firedrill::v1::RunEnded;
 
     use super::*;
-    use crate::tests::run_json;
-
-    fn job(seed: u64) -> Job {
-        Job {
-            yaml: String::new(),
-            path: "x.yaml".to_owned(),
-            scenario: "x".to_owned(),
-            seed,
-            dir: None,
-        }
-    }
 
     #[test]
-    fn assigns_each_run_its_own_directory() {
-        let out = Path::new("out");
-        let mut one = [job(1)];
-        assert_eq!(assign_dirs(&mut one, Some(out), false).unwrap(), None);
-        assert_eq!(one[0].dir.as_deref(), Some(out));
-        let mut two = [job(1), job(2)];
-        assert_eq!(assign_dirs(&mut two, Some(out), false).unwrap(), Some(out.to_owned()));
-        assert_eq!(two[1].dir.as_deref(), Some(Path::new("out/x/2")));
-        let mut unnamed = [job(1)];
-        assert_eq!(assign_dirs(&mut unnamed, None, false).unwrap(), None);
-        assert_eq!(unnamed[0].dir, None);
+    fn shards_cover_each_job_once() {
+        for of in 1..=9 {
+            let all = [1, 2, 3, 4, 5, 6, 7];
+            assert_eq!(
+                Vec::from_iter((1..=of).map(|number| Shard { number, of }.select(&all))).concat(),
+                all
+            );
+        }
+        assert!(["0/2", "3/2", "1", "1/0"].iter().all(|it| it.parse::<Shard>().is_err()));
     }
 
     #[test]
@@ -243,12 +349,6 @@ mod tests {
         let runs = tempfile::tempdir().unwrap();
         let made = [0, 1].map(|_| create_numbered_dir(runs.path(), "batch").unwrap());
         assert_eq!(made, [runs.path().join("batch-1"), runs.path().join("batch-2")]);
-    }
-
-    #[test]
-    fn detects_duplicate_scenario_and_seed() {
-        assert!(find_duplicate(&[job(1), job(2)]).is_none());
-        assert_eq!(find_duplicate(&[job(1), job(2), job(1)]).map(|job| job.seed), Some(1));
     }
 
     #[test]
@@ -265,18 +365,27 @@ mod tests {
                     ..Row::default()
                 };
                 let dir = dir.path().join(seed.to_string());
-                Outcome::new(job(u64::from(seed)), dir, Exit::Pass, &run_json(Exit::Pass, vec![row]))
+                let run_json = crate::tests::run_json(Exit::Pass, vec![row]);
+                Outcome::new(
+                    Job::default(),
+                    dir,
+                    RunEnded {
+                        run_json,
+                        ..RunEnded::default()
+                    },
+                )
             })
             .collect();
-        let output = table(&done, Exit::Pass);
-        assert!(
-            output.contains("6 runs, exit 0") && output.contains("seed 6"),
-            "{output}"
-        );
-        let batch_summary = summary(&done, Exit::Pass, None);
-        write(&batch_summary, dir.path()).unwrap();
-        let document = document(&done, batch_summary, true);
-        assert_eq!(document["runs"][5]["run_json"]["recovery"][0]["downtime_ms"], "never");
+        let results = Results {
+            root: dir.path(),
+            done: &done,
+            discarded: &BTreeMap::new(),
+            stopped: None,
+            scorecard: None,
+            plotted: None,
+            threshold: None,
+        };
+        assert_eq!(results.publish(Format::Human), Ok(Exit::Pass));
         let text = fs::read_to_string(dir.path().join("summary.json")).unwrap();
         let summary: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(summary["runs"].as_array().unwrap().len(), 6);

@@ -11,10 +11,10 @@ use firedrill_core::base::Exit;
 use firedrill_report::{headline_cells, scorecard_html};
 
 use crate::{
-    batch::{Job, Outcome},
     error::{Ended, OrExit as _, fail},
     output::{colour, note},
     scenarios,
+    scheduler::{Job, Outcome},
 };
 
 pub(crate) const JSON_FILE: &str = "scorecard.json";
@@ -59,15 +59,12 @@ impl Catalogue {
         })
     }
 
-    /// Writes the scorecard into `dir`. `done` holds the outcomes of the first `jobs`.
+    /// Writes the scorecard into `dir`. `done` holds the outcomes of the `jobs` that have ended.
     pub(crate) fn write(&self, jobs: &[Job], done: &[Outcome], dir: &Path) -> Ended<Scorecard> {
         let mut rows = self.skipped.clone();
         for (outage, replay) in &self.runnable {
-            let own = jobs
-                .iter()
-                .enumerate()
-                .filter(|it| it.1.scenario == replay.scenario.name.as_str());
-            rows.extend(own.map(|(index, _)| row(outage, done.get(index), dir)));
+            let own = jobs.iter().filter(|it| it.scenario == replay.scenario.name.as_str());
+            rows.extend(own.map(|job| row(outage, done.iter().find(|it| it.job.name == job.name), dir)));
         }
         rows.sort_by(|a, b| a.outage.cmp(&b.outage));
         let card = Scorecard {
@@ -124,14 +121,10 @@ fn replay(
 }
 
 fn row(outage: &str, outcome: Option<&Outcome>, batch_dir: &Path) -> ScorecardRow {
-    let Some(Outcome { job, dir, exit, .. }) = outcome else {
+    let Some(Outcome { dir, exit, .. }) = outcome else {
         return ScorecardRow::without_run(outage, OutageVerdict::NotRun, "the batch ended early".to_owned());
     };
-    let relative = job
-        .dir
-        .as_deref()
-        .and_then(|it| it.strip_prefix(batch_dir).ok())
-        .unwrap_or(dir);
+    let relative = dir.strip_prefix(batch_dir).unwrap_or(dir);
     match firedrill_analysis::verdict::analyze(dir) {
         Ok(analysis) => ScorecardRow::of(
             outage,

@@ -171,7 +171,7 @@ fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> io::Result<()>
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         // Symbolic links are not followed, because they could form a cycle.
-        if entry.file_type()?.is_dir() {
+        if entry.file_type()?.is_dir() && !entry.path().join(crate::scheduler::DISCARDED).exists() {
             subdirs.push(entry.path());
         }
     }

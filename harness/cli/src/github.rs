@@ -9,7 +9,11 @@ use std::{
 use firedrill_core::base::Exit;
 use firedrill_proto::firedrill::v1::{RunEnded, Verdict};
 
-use crate::{batch::Job, grpc::verdict_name, output::github};
+use crate::{
+    grpc::verdict_name,
+    output::github,
+    scheduler::{Job, describe_settings},
+};
 
 /// Environment variable that holds the path of the job summary.
 const SUMMARY_VARIABLE: &str = "GITHUB_STEP_SUMMARY";
@@ -41,18 +45,16 @@ pub(crate) fn annotation(job: &Job, dir: &Path, ended: &RunEnded) -> String {
 /// # Errors
 /// Fails if the summary cannot be written.
 pub(crate) fn append_to_summary(job: &Job, ended: &RunEnded) -> io::Result<()> {
-    match std::env::var_os(SUMMARY_VARIABLE) {
-        Some(page) => add(Path::new(&page), job, ended),
-        None => Ok(()),
-    }
+    append_section(&heading(job, ended), &ended.summary)
 }
 
-fn add(page: &Path, job: &Job, ended: &RunEnded) -> io::Result<()> {
-    let text = format!(
-        "### {}\n\n~~~~text\n{}\n~~~~\n\n",
-        heading(job, ended),
-        ended.summary.trim_end()
-    );
+/// Like [`append_to_summary`], for any text.
+pub(crate) fn append_section(heading: &str, text: &str) -> io::Result<()> {
+    std::env::var_os(SUMMARY_VARIABLE).map_or(Ok(()), |page| add(Path::new(&page), heading, text))
+}
+
+fn add(page: &Path, heading: &str, text: &str) -> io::Result<()> {
+    let text = format!("### {heading}\n\n~~~~text\n{}\n~~~~\n\n", text.trim_end());
     let mut page = OpenOptions::new().create(true).append(true).open(page)?;
     if page.metadata()?.len() + text.len() as u64 > SUMMARY_BYTES_MAX {
         return Ok(());
@@ -63,7 +65,7 @@ fn add(page: &Path, job: &Job, ended: &RunEnded) -> io::Result<()> {
 fn heading(job: &Job, ended: &RunEnded) -> String {
     format!(
         "{} seed {}: {} (exit {})",
-        job.scenario,
+        format!("{} {}", job.scenario, describe_settings(&job.settings)).trim_end(),
         job.seed,
         verdict_name(ended),
         ended.exit_code
@@ -115,7 +117,7 @@ expect:
             path: "x.yaml".to_owned(),
             scenario: "x".to_owned(),
             seed: 1,
-            dir: None,
+            ..Job::default()
         }
     }
 
@@ -165,14 +167,15 @@ expect:
         let dir = tempfile::tempdir().unwrap();
         let page = dir.path().join("page");
         let read = || std::fs::read_to_string(&page).unwrap();
+        let passed = ended(Exit::Pass, Verdict::Pass);
         for runs in 1..=2 {
-            add(&page, &job(YAML), &ended(Exit::Pass, Verdict::Pass)).unwrap();
+            add(&page, &heading(&job(YAML), &passed), &passed.summary).unwrap();
             assert_eq!(read().matches("### x seed 1: pass (exit 0)").count(), runs);
         }
         assert!(read().contains("\nwhat a person reads\n~~~~\n"));
         let full = "x".repeat(1 << 20);
         std::fs::write(&page, &full).unwrap();
-        add(&page, &job(YAML), &ended(Exit::Pass, Verdict::Pass)).unwrap();
+        add(&page, &heading(&job(YAML), &passed), &passed.summary).unwrap();
         assert!(read() == full, "a full summary is unchanged");
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct Options {
     /// The kubeconfig's context; defaults to the current one
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
-    /// Namespace of the `pods` to attach to, unless the scenario names one; defaults to that of the context
+    /// Namespace of the `pods` to attach to, unless the scenario names one, or of --pods; defaults to that of the context
     #[arg(long, short, value_name = "NAME")]
     namespace: Option<String>,
     /// Namespace of firedrill's Helm release
@@ -33,7 +33,7 @@ pub(crate) struct Options {
 
 #[cfg(feature = "kubernetes")]
 impl Options {
-    async fn cluster(&self) -> Result<firedrill_kubernetes::Cluster, BoxError> {
+    pub(crate) async fn cluster(&self) -> Result<firedrill_kubernetes::Cluster, BoxError> {
         let options = firedrill_kubernetes::ClusterOptions {
             kubeconfig: self.kubeconfig.clone(),
             context: self.context.clone(),

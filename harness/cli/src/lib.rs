@@ -36,9 +36,12 @@ mod report;
 mod run;
 mod runtime;
 mod scenarios;
+mod scheduler;
 mod schema;
 mod serve;
+mod settings;
 mod spinner;
+mod threshold;
 mod validate;
 mod watch;
 
@@ -80,7 +83,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run scenarios: inject faults, measure recovery and check the history
-    Run(run::Args),
+    Run(Box<run::Args>),
     /// Interrupt every admin operation in each of its phases, under load
     Matrix(matrix::Args),
     /// Search random fault schedules for violations and slow recoveries, and shrink what fails
@@ -123,6 +126,9 @@ enum Command {
     #[cfg(feature = "kubernetes")]
     #[command(subcommand, hide = true)]
     Kubernetes(kubernetes::Command),
+    /// Execute one run of the batch that this process started
+    #[command(hide = true)]
+    Worker { parent: u32 },
     /// Create a commented scenario file from a template
     New(new::Args),
     /// Print the JSON schema of scenario files
@@ -166,7 +172,8 @@ pub fn main(built_in: &'static Dir<'static>) -> std::process::ExitCode {
 
 fn dispatch(command: Command) -> error::Ended {
     match command {
-        Command::Run(args) => Ok(run::main(&args)),
+        Command::Run(args) => run::main(&args),
+        Command::Worker { parent } => scheduler::worker::main(parent),
         Command::Matrix(args) => matrix::main(&args),
         Command::Explore(args) => explore::main(&args),
         Command::Cluster(command) => cluster::main(command),

@@ -52,7 +52,7 @@ pub(crate) fn main(args: &Args) -> Ended {
         note("same plan; running it again");
         let file = file.display().to_string();
         let run_args = run::Args::single(file, plan.seed, plan.backend, args.out.clone(), args.format);
-        return Ok(run::main(&run_args.in_variant(plan.profile, plan.on_system)));
+        return run::main(&run_args.in_variant(plan.profile, plan.on_system, plan.settings));
     }
     match args.format {
         Format::Json => out_json(&plan),
@@ -73,7 +73,8 @@ fn plan_again(dir: &Path, header: history::Header) -> Ended<(Plan, PathBuf)> {
     let old = header.plan;
     let file = locate_scenario(&old.path, Path::new(&directory), dir);
     let profile = old.profile.as_deref().unwrap_or(scenario::SCALED);
-    let mut loaded = crate::scenarios::load_variant(&file, profile, old.on_system.as_deref())?;
+    let loaded = crate::scenarios::load_variant(&file, profile, old.on_system.as_deref())?;
+    let mut loaded = loaded.with_settings(&old.settings).or_exit(Exit::Invalid)?;
     // Use the original path, so that the plan does not depend on the current directory.
     let path = std::mem::replace(&mut loaded.path, old.path.clone());
     let new = plan::plan(&loaded, Some(old.seed), &old.backend).or_else(|error| fail(error.exit(), error))?;

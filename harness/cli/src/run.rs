@@ -1,35 +1,30 @@
 //! `firedrill run`: runs scenarios, shows progress and exits with the verdict.
-//!
-//! It calls an in-process controller through the same gRPC API that remote clients use.
 
 use std::{
+    collections::BTreeMap,
     io::IsTerminal as _,
     net::SocketAddr,
     path::{Path, PathBuf},
 };
 
 use firedrill::{
-    controller::{Controller, create_run_dir},
     plan,
-    scenario::{self, LoadedScenario},
+    scenario::{self, LoadedScenario, Settings},
 };
-use firedrill_backend::{
-    journal::{self, JournalAction, StateDir},
-    procfs,
-};
+use firedrill_analysis::runs::Column;
 use firedrill_core::{base::Exit, history};
-use firedrill_proto::firedrill::v1::{AbortRunRequest, RunEnded, StartRunRequest, WatchRunRequest, run_event::Event};
-use tonic_types::StatusExt as _;
 
 use crate::{
-    batch::{self, Job},
-    catalogue::{self, Catalogue},
-    error::fail,
-    github, grpc, kubernetes, metrics,
+    batch::{self, Results, Shard, is_non_empty},
+    catalogue::Catalogue,
+    error::{Ended, OrExit as _, fail},
+    github, grpc, metrics,
     output::{Format, note, out, out_json, plan_changes},
     runtime::{self, Signals},
     scenarios,
-    watch::{ProgressDisplay, violation_line},
+    scheduler::{self, Connection, Display, Job, Order, Outcome, RunOptions, Scheduler},
+    settings::{self, Axis},
+    threshold::Search,
 };
 
 const EXAMPLES: &str = "\
@@ -48,6 +43,10 @@ Examples:
                                             run five consecutive seeds and summarize each metric
   firedrill run leader-kill --repeat 9 --out /tmp/nine --resume
                                             run nine seeds; repeat the command to continue after an interruption
+  firedrill run etcd-leader-freeze --set system.env.ETCD_ELECTION_TIMEOUT=500,1000,2000 --repeat 6 --jobs auto
+                                            sweep a setting, with several runs at a time, and plot the result
+  firedrill run leader-kill --find 'load[0].rate=100/s..5000/s'
+                                            find the load at which a budget or check starts to fail
   firedrill run leader-kill --controller http://localhost:7414
                                             use a controller that `firedrill serve` started
   firedrill run leader-kill --backend kubernetes
@@ -71,9 +70,11 @@ and lists what was not healed.";
 
 /// Maximum number of attempts at one run across `--resume` invocations.
 const ATTEMPTS_MAX: u32 = 100;
+/// Maximum number of runs of one scenario.
+const RUNS_MAX: usize = 10_000;
 
 /// Arguments of `run`.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
     /// Scenario files, or names of scenarios in scenarios/; or `outages` for all portable outages
@@ -94,6 +95,24 @@ pub(crate) struct Args {
     /// Number of consecutive seeds to run; defaults to the scenario's `repeat`
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     repeat: Option<u32>,
+    /// Run with each of these values, such as 'steps[0].heal_after=5s,30s'; several --set form a grid
+    #[arg(long, value_name = "PATH=A,B,C")]
+    set: Vec<Axis>,
+    /// Search for the value at which a budget or check starts to fail; exits with 0 if it finds one step from pass to fail
+    #[arg(long, value_name = "PATH=LOW..HIGH", conflicts_with_all = ["shard", "merge", "as_expected", "fail_fast"])]
+    find: Option<Search>,
+    /// The metric that a sweep plots [default: downtime]
+    #[arg(long, value_name = "NAME", conflicts_with = "as_expected")]
+    metric: Option<Column>,
+    /// Run only part I of N, such as 1/4
+    #[arg(long, value_name = "I/N")]
+    shard: Option<Shard>,
+    /// Run nothing, and combine the results that the same command wrote to these directories with --shard
+    #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with_all = ["shard", "resume", "controller", "jobs", "pods", "timeout", "retries"])]
+    merge: Vec<PathBuf>,
+    /// Exit with 0 if each run ends as its `expect.exit` and `expect.violates` say, as a negative control must
+    #[arg(long)]
+    as_expected: bool,
     /// Output directory; defaults to runs/<scenario>/<seed>. Several runs go to DIR/<scenario>/<seed> with a
     /// DIR/summary.json, and DIR defaults to a new runs/batch-N
     #[arg(long, value_name = "DIR")]
@@ -119,7 +138,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     credentials: grpc::Credentials,
     #[command(flatten)]
-    cluster: kubernetes::Options,
+    scheduler: scheduler::Options,
 }
 
 impl Args {
@@ -129,190 +148,350 @@ impl Args {
             scenarios: vec![scenario],
             backend,
             profile: scenario::SCALED.to_owned(),
-            system: None,
             seed: Some(seed),
             repeat: Some(1),
             out,
-            keep_data: false,
-            fail_fast: false,
-            resume: false,
-            controller: None,
-            credentials: grpc::Credentials::default(),
-            cluster: kubernetes::Options::default(),
-            metrics_listen: None,
             format,
+            ..Self::default()
         }
     }
 
-    /// Returns whether the controller is the one in the user's Kubernetes cluster.
-    fn is_in_cluster(&self) -> bool {
-        kubernetes::runs_pods(&self.backend) && self.controller.is_none()
-    }
-
-    /// Sets the profile and the system, if they are given.
-    pub(crate) fn in_variant(self, profile: Option<String>, system: Option<String>) -> Self {
+    /// Sets the profile, the system and the settings, if they are given.
+    pub(crate) fn in_variant(self, profile: Option<String>, system: Option<String>, settings: Settings) -> Self {
         Self {
             system,
             profile: profile.unwrap_or(self.profile),
+            set: settings
+                .into_iter()
+                .map(|(path, value)| Axis {
+                    path,
+                    values: vec![value],
+                })
+                .collect(),
             ..self
         }
     }
-}
 
-/// The runs to execute, and their parent directory if there are several.
-struct Batch {
-    jobs: Vec<Job>,
-    batch_dir: Option<PathBuf>,
-    catalogue: Option<Catalogue>,
-}
+    /// Returns whether this host must be able to run the scenarios. A remote controller checks its own capabilities.
+    fn is_local(&self) -> bool {
+        self.controller.is_none() && self.merge.is_empty() && self.scheduler.is_local(&self.backend)
+    }
 
-pub(crate) fn main(args: &Args) -> Exit {
-    match jobs(args) {
-        Ok(batch) => runtime::block_on(run_all(args, batch)),
-        Err(exit) => exit,
+    fn run_options(&self, shows_each_run: bool) -> RunOptions {
+        RunOptions {
+            backend: self.backend.clone(),
+            keep_data: self.keep_data,
+            fail_fast: self.fail_fast,
+            display: match self.format {
+                _ if !shows_each_run => Display::Nothing,
+                Format::Human => Display::Live,
+                Format::Json | Format::Github => Display::Violations,
+            },
+        }
+    }
+
+    /// Returns the runs of one scenario. The settings take turns, so that a drift of the host affects all alike.
+    fn jobs(&self, loaded: &LoadedScenario, axes: &[Axis]) -> Ended<Vec<Job>> {
+        let combinations = settings::combinations(loaded, axes)?;
+        for it in &combinations {
+            scenarios::check_runnable(it, &self.backend, self.is_local())?;
+        }
+        let first = self.seed.or(loaded.scenario.seed).unwrap_or(1);
+        let seeds = (0..self.repeat.unwrap_or(loaded.scenario.repeat)).map(|offset| first.wrapping_add(offset.into()));
+        let job = |it: &LoadedScenario, seed| {
+            let expect = &it.scenario.expect;
+            let expected = self
+                .as_expected
+                .then(|| (expect.exit.unwrap_or(0), expect.violates.clone()));
+            Job {
+                expected,
+                ..Job::new(it, seed)
+            }
+        };
+        if seeds.len() * combinations.len() > RUNS_MAX {
+            return fail(
+                Exit::Usage,
+                format!("{} would have over {RUNS_MAX} runs; lower --repeat", loaded.path),
+            );
+        }
+        Ok(seeds
+            .flat_map(|seed| combinations.iter().map(move |it| job(it, seed)))
+            .collect())
+    }
+
+    /// Returns the runs that `search` needs next, each with its value.
+    fn next_jobs(&self, loaded: &LoadedScenario, search: &Search) -> Ended<Vec<(u64, Job)>> {
+        let mut all = Vec::new();
+        for value in search.next_values() {
+            let axis = Axis {
+                path: search.path.clone(),
+                values: vec![search.text(value)],
+            };
+            let jobs = self.jobs(loaded, &[&self.set[..], &[axis]].concat())?;
+            if jobs.iter().any(|it| it.settings != jobs[0].settings) {
+                return fail(
+                    Exit::Usage,
+                    "--find varies one setting; give each other path of the sweep one value with --set",
+                );
+            }
+            all.extend(jobs.into_iter().map(|job| (value, job)));
+        }
+        Ok(all)
     }
 }
 
-/// Builds the batch. All validation happens here, before the first run starts.
-fn jobs(args: &Args) -> Result<Batch, Exit> {
-    if args.is_in_cluster() && (args.keep_data || args.metrics_listen.is_some()) {
-        note("--keep-data and --metrics-listen do not work with `--backend kubernetes`, whose runs are in the cluster");
-        return Err(Exit::Usage);
+pub(crate) fn main(args: &Args) -> Ended {
+    let (all, catalogue) = select(args)?;
+    let jobs = match (&args.find, &all[..]) {
+        (None, _) => all
+            .iter()
+            .map(|it| args.jobs(it, &args.set))
+            .collect::<Ended<Vec<_>>>()?
+            .concat(),
+        (Some(search), [only]) if catalogue.is_none() => {
+            args.next_jobs(only, search)?.into_iter().map(|it| it.1).collect()
+        }
+        (Some(_), _) => return fail(Exit::Usage, "--find takes one scenario"),
+    };
+    batch::refuse_duplicates(&jobs)?;
+    let is_sweep = batch::is_sweep(&jobs);
+    if args.metric.is_some() && !is_sweep {
+        return fail(
+            Exit::Usage,
+            "--metric chooses what a sweep plots; add --set with several values, or --find",
+        );
+    } else if catalogue.is_some() && is_sweep {
+        return fail(
+            Exit::Usage,
+            "a scorecard has one setting; give --set one value, and `firedrill compare` the scorecards",
+        );
+    }
+    let is_part = args.shard.is_some() || !args.merge.is_empty();
+    let is_batch = jobs.len() > 1 || catalogue.is_some() || is_part || args.as_expected || args.scheduler.needs_batch();
+    runtime::try_block_on(async {
+        let (mut signals, endpoint) = (Signals::listen_or_report()?, metrics::listen(args.metrics_listen)?);
+        let remote = match &args.controller {
+            Some(url) => Some(Connection::remote(url, &args.credentials).await?),
+            None => None,
+        };
+        let exit = match is_batch {
+            true => Box::pin(run_batch(args, &all[0], jobs, catalogue, remote)).await?,
+            false => Box::pin(run_one(args, &jobs[0], remote, &mut signals)).await?,
+        };
+        if let Some(endpoint) = endpoint {
+            metrics::wait_for_last_scrape(&endpoint, &mut signals).await;
+        }
+        Ok(exit)
+    })
+}
+
+/// Checks the options, and loads the scenarios.
+fn select(args: &Args) -> Ended<(Vec<LoadedScenario>, Option<Catalogue>)> {
+    let is_in_cluster = args.controller.is_none() && !args.scheduler.is_local(&args.backend);
+    if is_in_cluster && (args.keep_data || args.metrics_listen.is_some()) {
+        return fail(
+            Exit::Usage,
+            "--keep-data and --metrics-listen do not work with `--backend kubernetes` or --pods, whose runs are in the cluster",
+        );
+    } else if args.scheduler.is_parallel() && (args.controller.is_some() || args.metrics_listen.is_some()) {
+        return fail(
+            Exit::Usage,
+            "--controller and --metrics-listen take one run at a time; leave out --jobs and --pods",
+        );
     }
     if let Some(system) = args.system.as_ref().filter(|it| scenario::load(Path::new(it)).is_ok()) {
         note(&format!(
             "note: {system} is a scenario, so its steps and its own budgets are not used; a preset file can set budgets"
         ));
     }
-    let (mut jobs, mut sources) = (Vec::new(), Vec::new());
-    // A remote controller checks its own capabilities.
-    let is_local = args.controller.is_none() && !args.is_in_cluster();
-    let catalogue = match (args.scenarios.iter().any(|it| it == scenarios::CATALOGUE), &args.system) {
-        (false, _) => None,
-        (true, Some(system)) if args.scenarios.len() == 1 && args.controller.is_none() => {
-            Some(Catalogue::select(system, &args.backend, is_local)?)
-        }
-        (true, _) => {
-            let usage =
-                "`outages` needs --system, such as `--system chat`, and takes neither other scenarios nor --controller";
-            return fail(Exit::Usage, usage);
-        }
-    };
     let load = |name: &String| {
         let path = scenarios::find(name).unwrap_or_else(|| name.into());
         scenarios::load_variant(&path, &args.profile, args.system.as_deref())
     };
-    let all: Vec<LoadedScenario> = match &catalogue {
-        Some(catalogue) => catalogue.runnable.iter().map(|it| it.1.clone()).collect(),
-        None => args.scenarios.iter().map(load).collect::<Result<_, _>>()?,
+    match (args.scenarios.iter().any(|it| it == scenarios::CATALOGUE), &args.system) {
+        (false, _) => Ok((args.scenarios.iter().map(load).collect::<Ended<_>>()?, None)),
+        (true, Some(system)) if args.scenarios.len() == 1 && args.controller.is_none() => {
+            // All shards must split the same list, whatever their hosts can run.
+            let catalogue = Catalogue::select(system, &args.backend, args.is_local() && args.shard.is_none())?;
+            Ok((
+                catalogue.runnable.iter().map(|it| it.1.clone()).collect(),
+                Some(catalogue),
+            ))
+        }
+        (true, _) => fail(
+            Exit::Usage,
+            "`outages` needs --system, such as `--system chat`, and takes neither other scenarios nor --controller",
+        ),
+    }
+}
+
+/// Runs a single job directly in `--out`.
+async fn run_one(args: &Args, job: &Job, remote: Option<Connection>, signals: &mut Signals) -> Ended {
+    let dir = args.out.as_deref().map(|dir| {
+        if args.resume {
+            resume_dir(job, dir)
+        } else {
+            dir.to_owned()
+        }
+    });
+    let earlier = dir
+        .as_deref()
+        .filter(|_| args.resume)
+        .and_then(|dir| Outcome::read(job, dir));
+    let outcome = if let Some(earlier) = earlier {
+        verify(&earlier, &args.backend)?;
+        note(&format!("{} seed {} already finished", job.scenario, job.seed));
+        earlier
+    } else if let Some(dir) = dir.as_deref().filter(|dir| is_non_empty(dir)) {
+        let help = "name a new directory with --out; an earlier run is never overwritten";
+        return fail(Exit::Usage, format!("{} is not empty: {help}", dir.display()));
+    } else {
+        let connection = match remote {
+            Some(remote) => remote,
+            None => Connection::for_backend(&args.backend, &args.scheduler.cluster).await?,
+        };
+        let order = Order {
+            job: job.clone(),
+            dir,
+            options: args.run_options(true),
+        };
+        let ran = connection.run_until_signal(&order, signals).await;
+        connection.close().await;
+        let (dir, ended) = ran.or_else(|error| fail(error.exit, error))?;
+        Outcome::new(order.job, dir, ended)
     };
-    for loaded in all {
-        let first = plan::plan(&loaded, args.seed, &args.backend).map_err(|error| {
-            note(&format!("{}: {error}", loaded.path));
-            error.exit()
-        })?;
-        if let Some(missing) = is_local.then(|| plan::missing(&first)).flatten() {
-            note(&format!("{}: {missing}", loaded.path));
-            return Err(Exit::Capability);
-        }
-        for offset in 0..u64::from(args.repeat.unwrap_or(first.repeat)) {
-            jobs.push(job(&loaded, &first.scenario, first.seed.wrapping_add(offset)));
-            sources.push(loaded.clone());
-        }
+    show(args.format, &outcome);
+    if args.format == Format::Json {
+        out_json(&batch::run_json(&outcome));
     }
-    if let Some(duplicate) = batch::find_duplicate(&jobs) {
-        note(&format!(
-            "{} with seed {} is requested twice; name it once, or use --repeat for more seeds",
-            duplicate.scenario, duplicate.seed
-        ));
-        return Err(Exit::Usage);
-    }
-    let batch_dir = batch::assign_dirs(&mut jobs, args.out.as_deref(), catalogue.is_some()).map_err(|error| {
-        note(&error);
-        Exit::Internal
-    })?;
-    if let Some(batch_dir) = &batch_dir
-        && is_non_empty(batch_dir)
-        && (!args.resume || batch::has_foreign_summary(batch_dir))
-    {
-        note(&format!(
-            "{} is not empty: name a new directory with --out; only a batch started there can be continued, with --resume",
-            batch_dir.display()
-        ));
-        return Err(Exit::Usage);
-    }
-    if args.resume {
-        for (job, loaded) in jobs.iter_mut().zip(&sources) {
-            job.dir = job.dir.as_deref().map(resume_dir);
-            if let Some(dir) = &job.dir
-                && ended(dir).is_some()
-                && let Err(why) = same_plan(dir, loaded, job.seed, &args.backend)
-            {
-                note(&format!(
-                    "cannot resume {}; name a new directory with --out: {why}",
-                    dir.display()
-                ));
-                return Err(Exit::Usage);
-            }
-        }
-    }
-    if let Some(occupied) = jobs
-        .iter()
-        .filter_map(|job| job.dir.as_deref())
-        .find(|dir| is_non_empty(dir) && !(args.resume && ended(dir).is_some()))
-    {
-        note(&format!(
-            "{} is not empty: name a new directory with --out; an earlier run is never overwritten",
-            occupied.display()
-        ));
-        return Err(Exit::Usage);
-    }
-    Ok(Batch {
-        jobs,
-        batch_dir,
-        catalogue,
+    Ok(if signals.any_received() {
+        Exit::Interrupted
+    } else {
+        outcome.exit
     })
 }
 
-/// Why a finished run cannot be reused.
-#[derive(Debug, thiserror::Error)]
-enum ResumeError {
-    #[error(transparent)]
-    History(#[from] history::HistoryError),
-    #[error("its history is incomplete: {0}")]
-    Truncated(String),
-    #[error(transparent)]
-    NewPlan(#[from] plan::PlanError),
-    #[error("it holds a run of a different plan:\n{changes}")]
-    DifferentPlan { changes: String },
-}
-
-/// Checks that the run in `dir` has an intact history, and followed the plan that `loaded` resolves to now. The error
-/// lists the differences.
-fn same_plan(dir: &Path, loaded: &LoadedScenario, seed: u64, backend: &str) -> Result<(), ResumeError> {
-    let old = match history::Reader::open(&dir.join(history::FILE_NAME))?.verify()? {
-        (header, None) => header.plan,
-        (_, Some(torn)) => return Err(ResumeError::Truncated(torn)),
+/// Runs `jobs` below `--out`. With `--find`, further jobs of the scenario `first` follow.
+async fn run_batch(
+    args: &Args,
+    first: &LoadedScenario,
+    mut jobs: Vec<Job>,
+    mut catalogue: Option<Catalogue>,
+    remote: Option<Connection>,
+) -> Ended {
+    let root = batch::directory(args.out.as_deref(), "batch")?;
+    let shows_each_run = !(args.scheduler.is_parallel() || args.as_expected || batch::is_sweep(&jobs));
+    // Such a batch keeps runs whose times are unreliable, so no other may take them over.
+    let mut command = String::from(if args.as_expected { "run --as-expected" } else { "run" });
+    if args.find.is_some() {
+        // Other first runs would lead the search past runs that it has already made.
+        let names = String::from_iter(jobs.iter().map(|it| it.name.as_str()));
+        command += &format!(" --find {:016x}", xxhash_rust::xxh3::xxh3_64(names.as_bytes()));
+    }
+    let mut scheduler = Scheduler::open(
+        &args.scheduler,
+        args.run_options(shows_each_run),
+        &root,
+        &command,
+        args.resume,
+    )?;
+    remote.into_iter().for_each(|it| scheduler.use_controller(it));
+    if let Some(shard) = args.shard {
+        (jobs, catalogue) = (shard.select(&jobs).to_vec(), None);
+    } else if !args.merge.is_empty() {
+        scheduler.merge(&args.merge, &jobs)?;
+    }
+    if args.find.is_none() {
+        scheduler.check_all_among(&jobs)?;
+    }
+    let (mut search, mut done, mut rank) = (args.find.clone(), Vec::new(), BTreeMap::new());
+    let work = async {
+        let mut next = Vec::from_iter((0..).zip(jobs.iter().cloned()));
+        loop {
+            if let Some(search) = &search {
+                next = args.next_jobs(first, search)?;
+            }
+            let before = done.len();
+            for (place, job) in next.drain(..) {
+                rank.insert(job.name.clone(), (place, job.seed));
+                scheduler.submit(job)?;
+            }
+            while let Some(outcome) = scheduler.next().await {
+                on_outcome(args, &mut scheduler, &outcome, shows_each_run)?;
+                search
+                    .iter_mut()
+                    .for_each(|it| it.add(rank[&outcome.job.name].0, outcome.exit));
+                done.push(outcome);
+            }
+            if done.len() == before {
+                return Ended::Ok(());
+            }
+        }
     };
-    let mut new = plan::plan(loaded, Some(seed), backend)?;
-    new.path.clone_from(&old.path);
-    plan_changes(&old, &new).map_or(Ok(()), |changes| Err(ResumeError::DifferentPlan { changes }))
+    let worked = work.await;
+    let stopped = scheduler.close().await;
+    worked?;
+    done.sort_by_key(|it| rank[&it.job.name]);
+    let results = Results {
+        root: &root,
+        scorecard: catalogue.map(|it| it.write(&jobs, &done, &root)).transpose()?,
+        plotted: (batch::is_sweep(&jobs) && !args.as_expected).then(|| args.metric.unwrap_or(Column::PRIMARY)),
+        // A value whose runs are incomplete has not passed.
+        threshold: search.filter(|_| stopped.is_none()).map(|it| it.conclude()),
+        discarded: scheduler.discarded(),
+        done: &done,
+        stopped,
+    };
+    results.publish(args.format)
 }
 
-fn is_non_empty(dir: &Path) -> bool {
-    std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some())
+fn on_outcome(args: &Args, scheduler: &mut Scheduler<'_>, outcome: &Outcome, shows_each_run: bool) -> Ended<()> {
+    // The history of a run that failed before it was killed is incomplete.
+    if outcome.is_reused && outcome.result.is_some() && !outcome.has_failed() {
+        verify(outcome, &args.backend)?;
+    }
+    let is_annotated = args.format == Format::Github && !args.as_expected && args.find.is_none();
+    let is_surprising = outcome.surprise().is_some();
+    if shows_each_run || (args.as_expected && is_surprising) || is_annotated {
+        show(args.format, outcome);
+    }
+    note(&format!("{} ({})", batch::line(outcome), scheduler.progress()));
+    if args.as_expected && !is_surprising && !args.keep_data && args.is_local() {
+        // As after a pass. What cannot be removed costs only space.
+        let _ = outcome
+            .dir
+            .canonicalize()
+            .and_then(|dir| firedrill::controller::remove_node_data(&dir));
+    }
+    if args.fail_fast && outcome.exit_of_batch() == Exit::Violation {
+        scheduler.stop(
+            Exit::Violation,
+            "stopped after the first run with a violation, as --fail-fast asks".to_owned(),
+        );
+    }
+    Ok(())
 }
 
-/// Returns the exit code and run.json of the run in `dir`, if it ran to completion and was analyzed.
-fn ended(dir: &Path) -> Option<(Exit, String)> {
-    let run_json = std::fs::read_to_string(dir.join("run.json")).ok()?;
-    let result: firedrill_analysis::verdict::RunResult = serde_json::from_str(&run_json).ok()?;
-    Some((result.completed()?, run_json))
+/// Checks that an earlier run has an intact history, and followed the plan that its job resolves to now.
+fn verify(Outcome { job, dir, .. }: &Outcome, backend: &str) -> Ended<()> {
+    let check = || -> Result<(), Box<dyn std::error::Error>> {
+        let old = match history::Reader::open(&dir.join(history::FILE_NAME))?.verify()? {
+            (header, None) => header.plan,
+            (_, Some(torn)) => return Err(format!("its history is incomplete: {torn}").into()),
+        };
+        let mut new = plan::plan(&scenario::read(&job.path, &job.yaml)?, Some(job.seed), backend)?;
+        new.path.clone_from(&old.path);
+        plan_changes(&old, &new).map_or(Ok(()), |changes| {
+            Err(format!("it holds a run of a different plan:\n{changes}").into())
+        })
+    };
+    let refusal = |why| format!("cannot reuse {}; name a new directory with --out: {why}", dir.display());
+    check().map_err(refusal).or_exit(Exit::Usage)
 }
 
-/// Returns the directory in which to resume the run for `dir`. An interrupted attempt keeps its directory, and the next
-/// attempt gets a numeric suffix.
-fn resume_dir(dir: &Path) -> PathBuf {
+/// Returns the directory in which to resume the single run for `dir`. An interrupted attempt keeps its directory, and the
+/// next attempt gets a numeric suffix.
+fn resume_dir(job: &Job, dir: &Path) -> PathBuf {
     let was_started = |dir: &Path| {
         [history::FILE_NAME, history::OLD_FILE_NAME]
             .iter()
@@ -322,387 +501,22 @@ fn resume_dir(dir: &Path) -> PathBuf {
     let retry_dirs = (2..=ATTEMPTS_MAX).map(|number| dir.with_file_name(format!("{name}-{number}")));
     std::iter::once(dir.to_owned())
         .chain(retry_dirs)
-        .find(|dir| ended(dir).is_some() || !was_started(dir))
+        .find(|dir| Outcome::read(job, dir).is_some() || !was_started(dir))
         .unwrap_or_else(|| dir.to_owned())
 }
 
-fn job(loaded: &LoadedScenario, scenario: &str, seed: u64) -> Job {
-    Job {
-        yaml: loaded.standalone_text(),
-        path: loaded.path.clone(),
-        scenario: scenario.to_owned(),
-        seed,
-        dir: None,
-    }
-}
-
-async fn run_all(
-    args: &Args,
-    Batch {
-        jobs,
-        batch_dir,
-        catalogue,
-    }: Batch,
-) -> Exit {
-    // One listener for the whole batch, so that a signal between two runs also stops it.
-    let mut signals = match Signals::listen() {
-        Ok(signals) => signals,
-        Err(error) => {
-            note(&format!("failed to listen for Ctrl-C and SIGTERM: {error}"));
-            return Exit::Internal;
-        }
-    };
-    let endpoint = match metrics::listen(args.metrics_listen) {
-        Ok(endpoint) => endpoint,
-        Err(exit) => return exit,
-    };
-    let (mut connection, embedded) = match connect_controller(args).await {
-        Ok(connection) => connection,
-        Err(error) => {
-            note(&error);
-            return error.exit();
-        }
-    };
-    let several = batch_dir.is_some();
-    let mut done = Vec::new();
-    let mut stopped = None;
-    for (number, job) in (1..).zip(jobs.iter().cloned()) {
-        if args.fail_fast && done.iter().any(|it: &batch::Outcome| it.exit == Exit::Violation) {
-            let why = "stopped after the first run with a violation, as --fail-fast asks";
-            note(&format!("\n{why}"));
-            stopped = Some((Exit::Violation, why.to_owned()));
-            break;
-        }
-        if signals.any_received() {
-            stopped = Some((Exit::Interrupted, "interrupted between two runs".to_owned()));
-            break;
-        }
-        if args.resume
-            && let Some(dir) = job.dir.clone()
-            && let Some((exit, run_json)) = ended(&dir)
-        {
-            note(&format!("\n{} seed {} already finished", job.scenario, job.seed));
-            done.push(batch::Outcome::new(job, dir, exit, &run_json));
-            continue;
-        }
-        if several && args.format == Format::Human {
-            note(&format!(
-                "\n{} seed {} ({number} of {})",
-                job.scenario,
-                job.seed,
-                jobs.len()
-            ));
-        }
-        let (dir, ended) = match run_job(args, &mut connection, &job, &mut signals, args.format != Format::Human).await
-        {
-            Ok(ended) => ended,
-            Err(status) => {
-                let error = JobError::rejected(&job, status);
-                note(&error);
-                stopped = Some((error.exit(), error.to_string()));
-                break;
-            }
-        };
-        let exit = exit_of(&ended);
-        show(args.format, &job, &dir, &ended);
-        done.push(batch::Outcome::new(job, dir, exit, &ended.run_json));
-        // A signal during the analysis no longer changes the verdict, but it stops the batch.
-        if signals.any_received() {
-            stopped = Some((Exit::Interrupted, "interrupted".to_owned()));
-            break;
-        }
-    }
-    if let Some(embedded) = embedded {
-        embedded.shut_down().await;
-    }
-    let (exit, why) = stopped.unzip();
-    let card = catalogue
-        .zip(batch_dir.as_deref())
-        .map(|(it, dir)| it.write(&jobs, &done, dir));
-    let gaps = card
-        .as_ref()
-        .and_then(|it| it.as_ref().map_or_else(|exit| Some(*exit), catalogue::exit_for_gaps));
-    let exit = match Exit::worst(done.iter().map(|outcome| outcome.exit).chain(exit)) {
-        Exit::Pass => gaps.unwrap_or(Exit::Pass),
-        exit => exit,
-    };
-    let mut summary = batch::summary(&done, exit, why.as_deref());
-    let written = batch_dir
-        .as_deref()
-        .map_or(Ok(()), |batch_dir| batch::write(&summary, batch_dir));
-    match (card, &batch_dir) {
-        (Some(Ok(card)), _) if args.format == Format::Json => summary["scorecard"] = serde_json::json!(card),
-        (Some(Ok(card)), Some(dir)) => out(&format!(
-            "\n{}\n{}\n",
-            firedrill_report::scorecard_table(&card),
-            dir.join(catalogue::HTML_FILE).display()
-        )),
-        (_, Some(_)) => note(&batch::table(&done, exit)),
-        (_, None) => {}
-    }
-    if args.format == Format::Json {
-        out_json(&batch::document(&done, summary, several));
-    }
-    if let Some(endpoint) = endpoint {
-        metrics::wait_for_last_scrape(&endpoint, &mut signals).await;
-    }
-    match written {
-        Ok(()) => exit,
-        Err(error) => {
-            note(&error);
-            Exit::worst([exit, Exit::Internal])
-        }
-    }
-}
-
-/// Returns the exit code for a run that the controller rejected. A remote controller can reject a scenario that passed
-/// local validation.
-fn exit_for_rejection(status: &tonic::Status) -> Exit {
-    match status.get_error_details().error_info().map(|info| info.reason.as_str()) {
-        Some(grpc::CAPABILITY_MISSING) => Exit::Capability,
-        Some(grpc::INVALID_SCENARIO) => Exit::Invalid,
-        _ if matches!(
-            status.code(),
-            tonic::Code::Unauthenticated | tonic::Code::PermissionDenied | tonic::Code::InvalidArgument
-        ) =>
-        {
-            Exit::Usage
-        }
-        _ => Exit::Internal,
-    }
-}
-
-/// Why a job could not be run.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum JobError {
-    #[error(transparent)]
-    Connect(#[from] grpc::ConnectError),
-    #[error("{0}")]
-    Cluster(#[source] firedrill_backend::BoxError),
-    #[error("failed to start the controller: {0}")]
-    Embed(#[source] firedrill_backend::BoxError),
-    #[error("failed to run {path} seed {seed}: {}", .source.message())]
-    Rejected {
-        path: String,
-        seed: u64,
-        source: tonic::Status,
-    },
-}
-
-impl JobError {
-    fn rejected(job: &Job, mut source: tonic::Status) -> Self {
-        // Only a failure of the transport has a cause. The controller's own answers have none.
-        if std::error::Error::source(&source).is_some() {
-            let hint = "if the controller serves TLS, use https:// and any client certificate that it requires";
-            source = tonic::Status::new(source.code(), format!("{}; {hint}", source.message()));
-        }
-        Self::Rejected {
-            path: job.path.clone(),
-            seed: job.seed,
-            source,
-        }
-    }
-
-    fn exit(&self) -> Exit {
-        match self {
-            Self::Connect(_) => Exit::Usage,
-            Self::Cluster(_) => Exit::Capability,
-            Self::Embed(_) => Exit::Internal,
-            Self::Rejected { source, .. } => exit_for_rejection(source),
-        }
-    }
-}
-
-/// A client of a controller.
-struct Connection {
-    client: grpc::Client,
-    /// The default namespace, if the controller is in a Kubernetes cluster. Its runs are then downloaded.
-    namespace: Option<String>,
-}
-
-/// Connects to the controller that `args` names. Without one, starts an embedded controller and returns it too.
-async fn connect_controller(args: &Args) -> Result<(Connection, Option<Controller>), JobError> {
-    let (client, namespace, embedded) = if let Some(url) = &args.controller {
-        (grpc::connect(url, &args.credentials).await?, None, None)
-    } else if args.is_in_cluster() {
-        let (client, namespace) = Box::pin(args.cluster.connect()).await.map_err(JobError::Cluster)?;
-        (client, Some(namespace), None)
-    } else {
-        let controller = Controller::new();
-        let client = grpc::embed(controller.clone()).await;
-        (
-            client.map_err(|error| JobError::Embed(error.into()))?,
-            None,
-            Some(controller),
-        )
-    };
-    Ok((Connection { client, namespace }, embedded))
-}
-
-/// Runs `job` on an embedded controller without progress output. Returns the exit code and the final event.
-///
-/// # Errors
-/// Fails if the run cannot be started or its event stream ends early.
-pub(crate) async fn run_silently(
-    job: &Job,
-    backend: &str,
-    signals: &mut Signals,
-) -> Result<(Exit, RunEnded), JobError> {
-    let args = Args::single(job.path.clone(), job.seed, backend.to_owned(), None, Format::Json);
-    let (mut connection, embedded) = connect_controller(&args).await?;
-    let ended = run_job(&args, &mut connection, job, signals, false).await;
-    if let Some(embedded) = embedded {
-        embedded.shut_down().await;
-    }
-    let (_, ended) = ended.map_err(|status| JobError::rejected(job, status))?;
-    Ok((exit_of(&ended), ended))
-}
-
-fn exit_of(ended: &RunEnded) -> Exit {
-    let code = u8::try_from(ended.exit_code).ok();
-    code.and_then(Exit::from_code).unwrap_or(Exit::Internal)
-}
-
-/// Starts a run and watches it until it ends. The first signal heals and aborts it; the second exits without healing.
-/// With `notes_violations`, they go to standard error even though the format shows no progress.
-async fn run_job(
-    args: &Args,
-    Connection { client, namespace }: &mut Connection,
-    job: &Job,
-    signals: &mut Signals,
-    notes_violations: bool,
-) -> Result<(PathBuf, RunEnded), tonic::Status> {
-    let request = StartRunRequest {
-        scenario_yaml: job.yaml.clone(),
-        scenario_path: job.path.clone(),
-        seed: Some(job.seed),
-        backend: args.backend.clone(),
-        keep_data: args.keep_data,
-        fail_fast: args.fail_fast,
-        namespace: namespace.clone(),
-        out_dir: job
-            .dir
-            .as_deref()
-            .filter(|_| namespace.is_none())
-            .map(|dir| dir.display().to_string())
-            .unwrap_or_default(),
-    };
-    let mut request = tonic::Request::new(request);
-    if let Some(parent) = std::env::var("TRACEPARENT").ok().and_then(|it| it.parse().ok()) {
-        request.metadata_mut().insert("traceparent", parent);
-    }
-    let started = client.start_run(request).await?.into_inner();
-    let run = started.run;
-    let dir = PathBuf::from(started.dir);
-    let mut events = client
-        .watch_run(WatchRunRequest {
-            run: run.clone(),
-            after_sequence: 0,
-        })
-        .await?
-        .into_inner();
-    let mut watch = match args.format {
-        Format::Human => ProgressDisplay::new(std::io::stderr().is_terminal()),
-        Format::Json | Format::Github => ProgressDisplay::silent(),
-    };
-    let ended = loop {
-        let count = tokio::select! {
-            biased;
-            count = signals.next() => count,
-            event = events.message() => {
-                let Some(event) = event? else {
-                    return Err(tonic::Status::internal("the event stream closed before the run ended"));
-                };
-                watch.on_event(&event);
-                match event.event {
-                    Some(Event::Ended(ended)) => break ended,
-                    Some(Event::Violation(violation)) if notes_violations => note(&violation_line(&violation)),
-                    _ => {}
-                }
-                continue;
-            }
-        };
-        if count > 1 {
-            watch.close();
-            note(&match &args.controller {
-                Some(url) => format!("exiting without waiting; the controller at {url} will heal and end run {run}"),
-                None if namespace.is_some() => {
-                    format!("exiting without waiting; the cluster's controller will heal and end run {run}")
-                }
-                None => describe_unhealed(&dir),
-            });
-            // Not 130, which means that everything was healed.
-            std::process::exit(i32::from(Exit::HealFailed.code()));
-        }
-        note("healing and stopping; interrupt again to exit immediately without healing");
-        client.abort_run(AbortRunRequest { run: run.clone() }).await?;
-    };
-    if namespace.is_none() {
-        return Ok((dir, ended));
-    }
-    let fetch = async {
-        let local = create_run_dir(job.dir.clone(), &job.scenario, job.seed)?;
-        grpc::download(client, &run, &local).await.map(|()| local)
-    };
-    match fetch.await {
-        Ok(local) => Ok((local, ended)),
-        Err(error) => Err(tonic::Status::internal(format!(
-            "the run ended with exit code {}, but its files could not be fetched from {} in the controller's pod: {error}",
-            ended.exit_code,
-            dir.display()
-        ))),
-    }
-}
-
-/// Describes what the run in `dir` leaves behind if it exits without healing, and the remedy.
-fn describe_unhealed(dir: &Path) -> String {
-    let pointers = StateDir::of_user()
-        .and_then(|state| state.pointers())
-        .unwrap_or_default();
-    let mut text = "ended without healing".to_owned();
-    for pointer in pointers.iter().filter(|pointer| pointer.journal.starts_with(dir)) {
-        let processes: Vec<String> = procfs::marked(&pointer.run)
-            .iter()
-            .map(|process| process.pid.to_string())
-            .collect();
-        text.push_str(&format!(
-            "\n  run {}: the kernel kills its processes when this process exits ({})",
-            pointer.run,
-            processes.join(", ")
-        ));
-        for act in journal::read(&pointer.journal)
-            .map(|read| read.outstanding)
-            .unwrap_or_default()
-        {
-            let line = match act {
-                JournalAction::Fault { id, targets, .. } => {
-                    format!("fault {id} on {} was not healed", targets.join(", "))
-                }
-                JournalAction::Mount { at, .. } => format!("{} stays mounted but is no longer usable", at.display()),
-                JournalAction::Containers { system } => {
-                    format!("the containers of system {system} are removed after this process exits")
-                }
-                JournalAction::Compose { file, .. } => format!(
-                    "the resources defined in {} are removed after this process exits",
-                    file.display()
-                ),
-                JournalAction::Disturb { container, .. } => {
-                    format!("container {container} is restored after this process exits")
-                }
-                _ => continue,
-            };
-            text.push_str(&format!("\n  {line}"));
-        }
-    }
-    text + &format!(
-        "\n  {} was not analyzed; run `firedrill check` on it for partial results\nrun `firedrill heal` to \
-         clean up what is left",
-        dir.display()
-    )
-}
-
-fn show(format: Format, job: &Job, dir: &Path, ended: &RunEnded) {
+fn show(
+    format: Format,
+    Outcome {
+        job,
+        dir,
+        ended,
+        is_reused,
+        ..
+    }: &Outcome,
+) {
     match format {
+        _ if *is_reused => {}
         _ if ended.run_json.is_empty() => {
             for reason in &ended.reasons {
                 note(&format!("failed to run {}: {reason}", job.path));
@@ -733,6 +547,7 @@ mod tests {
 
     #[test]
     fn resume_reuses_finished_and_retries_interrupted_runs() {
+        let resume_dir = |dir: &Path| resume_dir(&Job::default(), dir);
         let batch_dir = tempfile::tempdir().unwrap();
         let dir = batch_dir.path().join("7");
         assert_eq!(resume_dir(&dir), dir, "no earlier attempt");
@@ -741,25 +556,7 @@ mod tests {
         let ends_with = |exit| std::fs::write(dir.join("run.json"), crate::tests::run_json(exit, Vec::new())).unwrap();
         ends_with(Exit::Interrupted);
         assert_eq!(resume_dir(&dir), batch_dir.path().join("7-2"));
-        assert_eq!(ended(&dir), None);
         ends_with(Exit::Budget);
         assert_eq!(resume_dir(&dir), dir);
-        assert_eq!(ended(&dir).map(|(exit, _)| exit), Some(Exit::Budget));
-    }
-
-    #[test]
-    fn controller_rejections_map_to_exit_codes() {
-        let status = |reason: &str| {
-            let none = <[(String, String); 0]>::default();
-            let details = tonic_types::ErrorDetails::with_error_info(reason, "firedrill.v1", none);
-            tonic::Status::with_error_details(tonic::Code::FailedPrecondition, "", details)
-        };
-        assert_eq!(exit_for_rejection(&status(grpc::CAPABILITY_MISSING)), Exit::Capability);
-        assert_eq!(exit_for_rejection(&status(grpc::INVALID_SCENARIO)), Exit::Invalid);
-        assert_eq!(exit_for_rejection(&status("BUSY")), Exit::Internal);
-        assert_eq!(
-            exit_for_rejection(&tonic::Status::internal("unexpected error")),
-            Exit::Internal
-        );
     }
 }

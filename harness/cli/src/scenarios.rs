@@ -111,9 +111,12 @@ pub(crate) fn load_variant(path: &Path, profile: &str, system: Option<&str>) -> 
     })
 }
 
-/// Checks that this machine and build can run a scenario on `backend`.
-pub(crate) fn check_runnable(loaded: &LoadedScenario, backend: &str) -> Ended<()> {
+/// Checks that this build can run a scenario on `backend`, and with `is_local` that this machine can.
+pub(crate) fn check_runnable(loaded: &LoadedScenario, backend: &str, is_local: bool) -> Ended<()> {
     let plan = firedrill::plan::plan(loaded, None, backend);
     let plan = plan.or_else(|error| fail(error.exit(), format!("{}: {error}", loaded.path)))?;
-    firedrill::plan::missing(&plan).map_or(Ok(()), |missing| fail(Exit::Capability, missing))
+    let missing = is_local.then(|| firedrill::plan::missing(&plan)).flatten();
+    missing.map_or(Ok(()), |missing| {
+        fail(Exit::Capability, format!("{}: {missing}", loaded.path))
+    })
 }

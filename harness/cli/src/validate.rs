@@ -112,8 +112,15 @@ fn ask_drivers(plan: &Plan) -> Ended<Option<String>> {
 }
 
 fn validate_file(path: &std::path::Path, args: &Args) -> Ended<Finding> {
-    // The scenario must also be valid in each of its profiles.
-    let scenario = || scenarios::load(path).and_then(|loaded| loaded.all_profiles().map(|_| loaded));
+    // The scenario must also be valid in each of its profiles, and with each setting of its sweep.
+    let scenario = || {
+        scenarios::load(path).and_then(|loaded| {
+            loaded
+                .all_profiles()
+                .and_then(|_| loaded.combinations(&Default::default()))
+                .map(|_| loaded)
+        })
+    };
     let mut loaded = load_preset(path).unwrap_or_else(scenario);
     let mut unsupported = None;
     if let (Ok(own), Some(system)) = (&loaded, &args.system) {

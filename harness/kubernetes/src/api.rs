@@ -74,6 +74,7 @@ impl From<Error> for std::io::Error {
 pub(crate) fn path(namespace: &str, resource: &str) -> String {
     let group = match resource {
         "statefulsets" => "apis/apps/v1",
+        "jobs" => "apis/batch/v1",
         "poddisruptionbudgets" => "apis/policy/v1",
         "rolebindings" => "apis/rbac.authorization.k8s.io/v1",
         _ => "api/v1",
@@ -147,9 +148,9 @@ impl Api {
         self.send(format!("change {path}/{name}"), request).await
     }
 
-    /// Deletes an object, unless another one has taken its name. It is no error if it is already gone.
+    /// Deletes an object and what it owns, unless another one has taken its name. It is no error if it is already gone.
     pub(crate) async fn delete(&self, path: &str, name: &str, uid: &str) -> Result<(), Error> {
-        let params = DeleteParams::default().preconditions(Preconditions {
+        let params = DeleteParams::background().preconditions(Preconditions {
             uid: Some(uid.to_owned()),
             resource_version: None,
         });

@@ -6,7 +6,7 @@
 //!                                      --mutual TLS-> generator pods: load
 //! ```
 //!
-//! - `remote`: what the CLI does on the user's machine.
+//! - `remote`: what the CLI does on the user's machine. `runners` spreads the runs of a batch over the pods of a Job.
 //! - `preflight`: refuses a run before anything changes.
 //! - `backend`: deploys or attaches to pods, and follows them.
 //! - `agent`, `generator`: the two kinds of worker, each with its client. `rpc` is their transport.
@@ -24,6 +24,7 @@ mod pod;
 mod preflight;
 mod remote;
 mod rpc;
+mod runners;
 
 use std::sync::Arc;
 
@@ -34,6 +35,7 @@ pub use cleanup::clean_up_orphans;
 use firedrill_backend::{Backend, BackendInfo, Capability, NodeKind};
 pub use generator::serve_generator;
 pub use remote::{Cluster, ClusterOptions};
+pub use runners::Runners;
 
 /// The backend's name.
 pub const NAME: &str = "kubernetes";

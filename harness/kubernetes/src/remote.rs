@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The loopback port of the controller's pod.
-const CONTROLLER_PORT: u16 = 7414;
+pub(crate) const CONTROLLER_PORT: u16 = 7414;
 
 /// Selects a cluster, like the options of `kubectl` with the same names.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +31,7 @@ pub struct ClusterOptions {
 
 /// A Kubernetes cluster, with the user's credentials.
 pub struct Cluster {
-    api: Api,
+    pub(crate) api: Api,
     /// The namespace of `pods` that name none.
     pub namespace: String,
 }
@@ -90,9 +90,15 @@ impl Cluster {
             .await?;
         let token = serde_json::from_value::<ByteString>(secret["data"]["token"].clone());
         let token = token.map_err(Error::of("read the controller's token"))?;
+        let channel = self.forward(namespace, pod.name()).await?;
+        Ok((channel, String::from_utf8_lossy(&token.0).trim().to_owned()))
+    }
+
+    /// Connects to the controller in `pod` through a port-forward.
+    pub(crate) async fn forward(&self, namespace: &str, pod: &str) -> Result<Channel, Error> {
         let (api, name) = (
             kube::Api::<v1::Pod>::namespaced(self.api.0.clone(), namespace),
-            pod.name().to_owned(),
+            pod.to_owned(),
         );
         let connector = tower::service_fn(move |_| {
             let (api, name) = (api.clone(), name.clone());
@@ -112,10 +118,6 @@ impl Cluster {
         let endpoint = Endpoint::from_static("http://controller.invalid");
         let endpoint = endpoint.http2_keep_alive_interval(std::time::Duration::from_secs(5));
         let channel = endpoint.connect_with_connector(connector).await;
-        let channel = channel.map_err(Error::of(format!(
-            "create pods/portforward for {namespace}/{}",
-            pod.name()
-        )))?;
-        Ok((channel, String::from_utf8_lossy(&token.0).trim().to_owned()))
+        channel.map_err(Error::of(format!("create pods/portforward for {namespace}/{pod}")))
     }
 }

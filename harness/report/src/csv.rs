@@ -41,7 +41,7 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
     Ok(csv.into_bytes())
 }
 
-fn quoted(cell: &str) -> String {
+pub(crate) fn quoted(cell: &str) -> String {
     if cell.contains([',', '"', '\n']) {
         format!("\"{}\"", cell.replace('"', "\"\""))
     } else {

@@ -18,6 +18,9 @@ pub mod trace;
 
 pub use files::{ALL as OUTPUTS, Output, write_all};
 pub use render_error::RenderError;
-pub use runs::{comparison_table, outage_comparison_table, scorecard_html, scorecard_table, spread_table};
+pub use runs::{
+    comparison_table, outage_comparison_table, scorecard_html, scorecard_table, spread_table, sweep_csv, sweep_html,
+    sweep_table,
+};
 pub use terminal::summary;
 pub use text::headline::headline_cells;

@@ -1,6 +1,6 @@
 //! The metrics that statistics cover, with their names and units in the JSON of a batch or a comparison.
 
-use firedrill_core::base::expr::Metric;
+use firedrill_core::base::{did_you_mean, expr::Metric};
 use serde::Serialize;
 
 use crate::metrics::Measurement;
@@ -21,6 +21,9 @@ pub struct Column {
 impl Column {
     /// The acknowledged writes that a system lost in a run. This column has no class, and is not in the recovery table.
     pub const WRITES_LOST: Self = Self::new(Metric::Lost, "writes_lost", Unit::Count);
+
+    /// What a sweep plots and a comparison leads with, unless the user chooses another metric.
+    pub const PRIMARY: Self = Self::new(Metric::Downtime, "downtime_ms", Unit::Millis);
 
     /// All columns, in the order of the recovery table.
     pub const ALL: &[Self] = &[
@@ -45,7 +48,7 @@ impl Column {
         Self::new(Metric::TimeToFullRecovery, "time_to_full_recovery_ms", Unit::Millis),
         Self::new(Metric::AllClear, "all_clear_after_heal_ms", Unit::Millis),
         Self::new(Metric::WorstGap, "worst_gap_ms", Unit::Millis),
-        Self::new(Metric::Downtime, "downtime_ms", Unit::Millis),
+        Self::PRIMARY,
         Self::new(Metric::Relapses, "relapses", Unit::Count),
         Self::new(Metric::LostUserSeconds, "lost_user_seconds", Unit::UserSeconds),
         Self::WRITES_LOST,
@@ -59,6 +62,18 @@ impl Column {
     #[must_use]
     pub fn short_name(self) -> &'static str {
         self.name.trim_end_matches("_ms")
+    }
+}
+
+impl std::str::FromStr for Column {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let hint = || did_you_mean(name, Self::ALL.iter().map(|it| it.short_name()));
+        let found = Self::ALL.iter().find(|it| it.short_name() == name);
+        found
+            .copied()
+            .ok_or_else(|| format!("unknown metric `{name}`; {}", hint()))
     }
 }
 

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{
-    column::Unit,
+    column::{Column, Unit},
     readings::{Key, Readings},
     scorecard::LOSS_FACTOR,
     spread,
@@ -88,6 +88,9 @@ pub struct MetricComparison {
     /// Confidence interval of the difference.
     #[serde(serialize_with = "spread::interval")]
     pub interval: Option<(f64, f64)>,
+    /// The smallest `difference` that would have been significant, with these numbers of runs and this spread.
+    #[serde(serialize_with = "spread::number")]
+    pub smallest_visible: Option<f64>,
     /// Measurement error. Differences up to this size are noise.
     pub bound: f64,
     /// The largest difference that does not matter: both sides' measurement errors or a tenth of A's median, whichever is
@@ -107,6 +110,8 @@ pub struct MetricComparison {
 pub struct Comparison {
     /// The metrics, in the order of the recovery table.
     pub metrics: Vec<MetricComparison>,
+    /// The first metric that was asked for, or else the downtime.
+    pub primary_metric: Metric,
     /// Confidence level of each individual interval.
     pub confidence_each: f64,
     /// Caveats: excluded runs, scenarios on only one side, and differing versions.
@@ -118,6 +123,11 @@ pub struct Comparison {
 /// because an earlier impact harms no client unless another metric is worse too.
 #[must_use]
 pub fn compare(a: &Readings, b: &Readings, wanted: &[Metric]) -> Comparison {
+    compare_at(a, b, wanted, CONFIDENCE_ALL)
+}
+
+/// Like [`compare`], with intervals that hold together with this `confidence`.
+pub(super) fn compare_at(a: &Readings, b: &Readings, wanted: &[Metric], confidence: f64) -> Comparison {
     let is_wanted = |key: &Key| match wanted {
         [] => key.column.metric != Metric::TimeToImpact,
         metrics => metrics.contains(&key.column.metric),
@@ -135,7 +145,7 @@ pub fn compare(a: &Readings, b: &Readings, wanted: &[Metric]) -> Comparison {
         .filter(|key| reading_count(a, key) > 0 && reading_count(b, key) > 0)
         .count();
     #[expect(clippy::cast_precision_loss, reason = "the number of metrics is small")]
-    let confidence_each = 1.0 - (1.0 - CONFIDENCE_ALL) / compared.max(1) as f64;
+    let confidence_each = 1.0 - (1.0 - confidence) / compared.max(1) as f64;
     let mut metrics: Vec<MetricComparison> = keys
         .into_iter()
         .map(|key| compare_metric(a, b, key, confidence_each))
@@ -150,6 +160,7 @@ pub fn compare(a: &Readings, b: &Readings, wanted: &[Metric]) -> Comparison {
     metrics.sort_by(|x, y| x.key.cmp(&y.key));
     Comparison {
         metrics,
+        primary_metric: wanted.first().copied().unwrap_or(Column::PRIMARY.metric),
         confidence_each,
         notes: notes(a, b),
     }
@@ -230,6 +241,11 @@ fn compare_metric(a: &Readings, b: &Readings, key: &Key, confidence: f64) -> Met
         b: side(b, &in_b),
         difference: found.map(|shift| shift.estimate),
         interval: interval.map(|interval| (interval.low, interval.high)),
+        smallest_visible: found
+            .zip(interval)
+            .map(|(shift, interval)| shift.estimate - interval.low)
+            .filter(|it| it.is_finite())
+            .map(|it| it.max(bound)),
         bound,
         tolerance,
         has_outlier: outlier.is_some(),
@@ -285,6 +301,23 @@ fn notes(a: &Readings, b: &Readings) -> Vec<String> {
 }
 
 impl Comparison {
+    /// Returns the primary metric, for the class and system in which B fares worst.
+    #[must_use]
+    pub fn primary(&self) -> Option<&MetricComparison> {
+        let worst_first = [
+            Change::Worse,
+            Change::Inconclusive,
+            Change::Undecided,
+            Change::Noise,
+            Change::Better,
+        ];
+        let own = self
+            .metrics
+            .iter()
+            .filter(|it| it.key.column.metric == self.primary_metric);
+        own.min_by_key(|it| worst_first.iter().position(|change| *change == it.change))
+    }
+
     /// Returns whether any metric is worse.
     #[must_use]
     pub fn is_worse(&self) -> bool {
@@ -321,6 +354,7 @@ impl Comparison {
             "worse": self.is_worse(),
             "confidence_each": self.confidence_each,
             "confidence_all": CONFIDENCE_ALL,
+            "primary": self.primary(),
             "metrics": self.metrics,
             "notes": self.notes,
         })

@@ -9,7 +9,9 @@ mod column;
 mod compare;
 mod readings;
 mod scorecard;
+mod sequential;
 mod spread;
+mod sweep;
 #[cfg(any(test, feature = "testing"))]
 #[doc(hidden)]
 pub mod testing;
@@ -18,4 +20,6 @@ pub use column::{Column, Unit};
 pub use compare::{CONFIDENCE_ALL, Change, Comparison, MetricComparison, Side, compare, describe_runs};
 pub use readings::{Key, Readings, RelabelError};
 pub use scorecard::{OutageChange, OutageComparison, OutageVerdict, Scorecard, ScorecardRow, ScorecardRun};
+pub use sequential::{LOOKS, compare_at_look};
 pub use spread::{Spread, spreads};
+pub use sweep::{Sweep, SweepPoint, SweepRun};

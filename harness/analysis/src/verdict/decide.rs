@@ -73,6 +73,7 @@ pub(super) fn decide(
     }
 
     let mut lag = validity::excessive_lag(&history, &load);
+    let host_was_slow = overload.is_some() || lag.is_some();
     let is_too_close = |it: &BudgetResult| it.verdict == BudgetVerdict::Unknown && it.actual.value().is_some();
     let decisive_lag = lag.take_if(|_| budgets.iter().any(is_too_close));
     let invalid = [
@@ -112,6 +113,7 @@ pub(super) fn decide(
     let judged = RunResult {
         rows: recovery.values().flat_map(|it| it.rows.clone()).collect(),
         reasons: ranked.reasons,
+        host_was_slow,
         consequences: ranked.consequences.into_iter().map(|it| it.text).collect(),
         warnings: ranked.harmless_overload.into_iter().chain(lag).collect(),
         operations,

@@ -57,6 +57,8 @@ impl Base {
                     .iter()
                     .filter(|it| it.metric.id == Metric::Lost && !it.select.contains_key("fault"));
                 document["expect"] = json!({ "slo": Vec::from_iter(losses), "standby_nodes": expect.standby_nodes });
+                document["expect"]["checks"] = json!(expect.checks);
+                document["expect"]["bystander_loss_percent"] = expect.bystander_loss_percent.into();
                 (loaded, document)
             }
             None => {

@@ -13,7 +13,7 @@ use firedrill_fault::{Impact, RegisteredFault, Variant};
 use rand::{Rng, RngExt as _, seq::IndexedRandom as _};
 use serde_json::{Value, json};
 
-use super::schedule::{Schedule, duration, millis};
+use super::schedule::{LastingFault, Schedule, duration, millis};
 
 /// The timeout of the longest migration among the variants.
 const MIGRATION_MS: u64 = 300_000;
@@ -59,6 +59,14 @@ impl Choice {
         !matches!(self.variant.impact, Impact::Partition | Impact::Degradation)
     }
 
+    /// Returns whether it takes out a minority, and the system promises progress despite that.
+    fn can_last(&self) -> bool {
+        let takes_one_out = matches!(self.variant.impact, Impact::Down | Impact::Partition)
+            && self.target.is_some()
+            && self.hits() == 1;
+        self.model.progress_within.is_some() && self.kind.heals && takes_one_out && self.nodes >= 3
+    }
+
     const fn needs_leader(&self) -> bool {
         matches!(self.target, Some(Target::Leader | Target::AnyFollower))
     }
@@ -84,6 +92,7 @@ impl Choice {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Generator {
     base: Schedule,
     model: FaultModel,
@@ -94,20 +103,29 @@ pub(super) struct Generator {
     choices: Vec<Choice>,
     /// The indexes of the choices that have not begun a round lately.
     undrawn: Vec<usize>,
+    /// The classes of operations that define the steady state.
+    classes: BTreeSet<String>,
 }
 
 impl Generator {
     /// `with_leader` names the systems whose nodes report a leader.
     pub(super) fn new(base: &Schedule, backend: &str, with_leader: &BTreeSet<String>) -> Result<Self, String> {
         let LoadedScenario { scenario, .. } = base.load()?;
+        let plan = base.plan(backend)?;
         let mut generator = Self {
             base: base.clone(),
             model: model_of(&scenario, base.hit.as_deref()),
             settle_ms: scenario.settle.timeout.as_millis(),
-            own_end_ms: base.plan(backend)?.steps_end_ms(),
+            own_end_ms: plan.steps_end_ms(),
             only_migrates: scenario.steps.iter().all(|it| !it.fault.info().heals),
             choices: Vec::new(),
             undrawn: Vec::new(),
+            classes: plan
+                .steady_state
+                .require
+                .iter()
+                .map(|it| it.class.to_string())
+                .collect(),
         };
         for (name, system) in scenario.systems() {
             let (model, is_hit) = (model_of(&scenario, Some(name)), |it: &str| {
@@ -170,6 +188,15 @@ impl Generator {
                     }
                 }
             }
+            // A model of the whole scenario does not say that each dependency has those releases.
+            let owns_model = system.fault_model.is_some() || scenario.system_named(None).is_some_and(|it| it.0 == name);
+            for release in model.upgrades.iter().filter(|_| is_hit(name) && owns_model) {
+                generator.add_upgrades(name, nodes, &model, release, backend)?;
+            }
+        }
+        let promises_progress = generator.model.progress_within.is_some();
+        if promises_progress && (generator.classes.is_empty() || !generator.choices.iter().any(Choice::can_last)) {
+            return Err("`progress_within` needs a system of three nodes or more, of which one may be down".to_owned());
         }
         match generator.choices.is_empty() {
             true => Err(format!(
@@ -177,6 +204,39 @@ impl Generator {
             )),
             false => Ok(generator),
         }
+    }
+
+    /// Adds an upgrade of all nodes, and one of a single node, which leaves mixed versions for the later faults.
+    fn add_upgrades(
+        &mut self,
+        system: &str,
+        nodes: usize,
+        model: &FaultModel,
+        release: &str,
+        backend: &str,
+    ) -> Result<(), String> {
+        let kind = firedrill_fault::find("upgrade").ok_or("this build has no upgrades")?;
+        for on in [Target::All, Target::Random(1)] {
+            let step =
+                json!({ "system": system, "upgrade": { "to": release, "on": on, "gate": "none", "timeout": "5m" } });
+            let mut timed = step.clone();
+            timed["at"] = duration(0);
+            self.base
+                .with_steps(vec![timed])
+                .plan(backend)
+                .map_err(|why| format!("`fault_model.upgrades` has `{release}`: {why}"))?;
+            let (variant, model) = (Impact::Migration.variant(4, ""), model.clone());
+            self.choices.push(Choice {
+                kind,
+                variant,
+                target: None,
+                nodes,
+                model,
+                step,
+                doubtful_links: None,
+            });
+        }
+        Ok(())
     }
 
     pub(super) fn kinds(&self) -> BTreeSet<&'static str> {
@@ -325,7 +385,22 @@ impl Generator {
             }
         }
         self.undrawn = undrawn;
-        self.base.with_steps(steps).with("seed", seed.into())
+        let mut schedule = self.base.with_settings(|count| rng.random_range(0..count));
+        if let Some(choice) = self.pick(rng, |_, it| it.can_last()).map(|it| &self.choices[it])
+            && let Some(within) = choice.model.progress_within
+        {
+            let mut step = choice.step.clone();
+            step["heal_after"] = duration(2 * within.as_millis());
+            schedule.lasting = Some(LastingFault {
+                kind: choice.kind.name,
+                step: step.clone(),
+                classes: self.classes.clone(),
+                within,
+            });
+            step["when"] = json!({ "event": WhenEvent::Recovered, "timeout": duration(lasts_ms + self.settle_ms) });
+            steps.push(step);
+        }
+        schedule.with_steps(steps).with("seed", seed.into())
     }
 }
 

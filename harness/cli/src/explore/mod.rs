@@ -17,26 +17,28 @@ use self::{
     schedule::Schedule,
     search::{Findings, Limits, Search},
     summary::Summary,
-    trial::{JournalledRunner, Runner as _},
+    trial::ScheduledRunner,
 };
 use crate::{
     batch,
     error::{Ended, OrExit as _, fail},
     output::{Format, github, note, out, out_json},
     runtime, scenarios,
+    scheduler::{self, RunOptions, Scheduler},
+    settings::{self, Axis},
 };
 
 const EXAMPLES: &str = "\
 Examples:
   firedrill explore --system nats --for 30m       search a preset
-  firedrill explore --system ours.yaml --for 2h --keep-going
+  firedrill explore --system ours.yaml --for 2h --keep-going --jobs auto
   firedrill explore --system nats --for 1h --resume runs/explore-1
   firedrill explore move-shard --runs 200         add faults to a scenario's own steps, in virtual time
 
 Faults are drawn from those that the system and the backend support, within the system's `fault_model`. Checks and
 budgets on loss count; other thresholds are ignored. See docs/explore.md.
 
-Exits with 7 if a check was violated, 6 if a budget on loss was exceeded, 5 if the system did not recover or under 90 %
+Exits with 7 if a check was violated, 6 if a budget on loss or progress was exceeded, 5 if the system did not recover or under 90 %
 of the schedules had a verdict, and otherwise 0.";
 
 /// Arguments of `explore`.
@@ -52,17 +54,22 @@ pub(crate) struct Args {
     /// Backend that runs the nodes [default: sim for the chat service, and otherwise process]
     #[arg(long)]
     backend: Option<String>,
+    /// Draw one of these values for each schedule, as from the scenario's `sweep`; can be repeated
+    #[arg(long, value_name = "PATH=A,B,C")]
+    set: Vec<Axis>,
     #[command(flatten)]
     limits: Limits,
     /// Results go to a new DIR/explore-N
     #[arg(long, value_name = "DIR", default_value = "runs")]
     out: PathBuf,
     /// Continue the search in this explore-N directory instead, with the same options
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", conflicts_with = "out")]
     resume: Option<PathBuf>,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
+    #[command(flatten)]
+    scheduler: scheduler::Options,
 }
 
 pub(crate) fn main(args: &Args) -> Ended {
@@ -86,19 +93,36 @@ pub(crate) fn main(args: &Args) -> Ended {
         }
         base.hit = Some(hit.to_owned());
     }
+    base.add_settings(settings::grid(&args.set)?)?;
     let mut simulators = firedrill_backend::ALL.iter().filter(|it| it.is_virtual());
     let simulator = simulators.find(|it| base.plan(it.name).is_ok());
     let default = simulator.map_or(firedrill_backend::DEFAULT, |it| it.name);
     let backend = args.backend.as_deref().unwrap_or(default);
+    base.is_local = args.scheduler.is_local(backend);
     plan::plan(&base.load().or_exit(Exit::Invalid)?, None, backend).or_else(|error| fail(error.exit(), &error))?;
     let is_exact =
         base.plan(backend).or_exit(Exit::Capability)?.simulated && firedrill_core::base::virtual_time::IS_REPEATABLE;
     let dir = match &args.resume {
-        Some(dir) => dir.clone(),
+        Some(dir) if batch::is_non_empty(dir) => dir.clone(),
+        Some(dir) => {
+            return fail(
+                Exit::Usage,
+                format!("{} holds no search; leave out --resume", dir.display()),
+            );
+        }
         None => batch::create_numbered_dir(&args.out, "explore").or_exit(Exit::Internal)?,
     };
     runtime::try_block_on(async {
-        let runner = JournalledRunner::open(&dir, backend, args.resume.is_some())?;
+        let (seed, faults) = (args.limits.seed, args.limits.faults);
+        let command = format!("explore {} --seed {seed} --faults {faults}", base.identity());
+        let scheduler = Scheduler::open(
+            &args.scheduler,
+            RunOptions::silent(backend),
+            &dir,
+            &command,
+            args.resume.is_some(),
+        )?;
+        let runner = ScheduledRunner::new(scheduler, backend);
         note(&format!("results are in {}", dir.display()));
         let mut search = Search {
             limits: &args.limits,
@@ -108,8 +132,9 @@ pub(crate) fn main(args: &Args) -> Ended {
             findings: Findings::default(),
         };
         let stopped = search.explore(&base).await.err();
+        let stopped = search.runner.scheduler.close().await.map(|it| it.0).or(stopped);
         // A refused resumption leaves the earlier results as they are.
-        if let Some(exit) = stopped.filter(|exit| *exit == Exit::Usage || search.runner.is_replaying()) {
+        if let Some(exit) = stopped.filter(|exit| *exit == Exit::Usage) {
             return Err(exit);
         }
         let summary = Summary::new(&search.findings, &dir, stopped);

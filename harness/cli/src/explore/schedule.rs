@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use firedrill::{
     plan,
-    scenario::{self, LoadedScenario, Preset},
+    scenario::{self, Grid, LoadedScenario, Preset},
 };
 use firedrill_backend::Capability;
 use firedrill_core::base::{Exit, HumanDuration, expr::Metric};
 use rand::{Rng, RngExt as _};
 use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     error::{Ended, OrExit as _, fail},
@@ -34,6 +35,7 @@ const KEYS: &[&str] = &[
     "validity",
     "expect",
     "fault_model",
+    "sweep",
 ];
 /// Minimum time to recover and to drain. The scenario's own timeouts were chosen for its own steps.
 const TIMEOUT_MIN: HumanDuration = HumanDuration::from_secs(60);
@@ -50,6 +52,22 @@ pub(super) struct Schedule {
     adds_disk: BTreeSet<String>,
     /// The only system that faults are drawn for. `None` means all.
     pub(super) hit: Option<String>,
+    /// The values from which settings are drawn. The document's `sweep` has one value for each path.
+    grid: Grid,
+    pub(super) lasting: Option<LastingFault>,
+    /// Whether this machine must be able to run it.
+    pub(super) is_local: bool,
+}
+
+/// A last fault during which the system must make progress.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct LastingFault {
+    pub(super) kind: &'static str,
+    /// The step without its start.
+    pub(super) step: Value,
+    /// The classes of operations that may have no gap as long as `within`.
+    pub(super) classes: BTreeSet<String>,
+    pub(super) within: HumanDuration,
 }
 
 impl Schedule {
@@ -100,7 +118,9 @@ impl Schedule {
     }
 
     /// Drops the expected outcomes, and all thresholds except those on loss, which a guarantee may rest on.
-    fn new(mut document: Value, LoadedScenario { scenario, .. }: &LoadedScenario) -> Self {
+    fn new(mut document: Value, loaded: &LoadedScenario) -> Self {
+        let scenario = &loaded.scenario;
+        document.as_object_mut().map(|it| it.remove("sweep"));
         let losses = scenario
             .expect
             .slo
@@ -120,18 +140,76 @@ impl Schedule {
             document,
             adds_disk: systems.map(|it| it.0.to_owned()).collect(),
             hit: None,
+            grid: loaded.grid(&Grid::new()),
+            lasting: None,
+            is_local: true,
         }
     }
 
+    /// Adds `more` to the values from which settings are drawn, checks them all, and applies the first of each path.
+    pub(super) fn add_settings(&mut self, more: Grid) -> Ended<()> {
+        self.grid.extend(more);
+        let shapes_faults = |path: &&String| {
+            let is_within = ["system.", "systems.", "load["].iter().any(|it| path.starts_with(it));
+            let is_whole_system = path.strip_prefix("systems.").is_some_and(|name| !name.contains('.'));
+            !is_within
+                || is_whole_system
+                || path
+                    .split(['.', '['])
+                    .any(|key| ["nodes", "spares", "preset", "fault_model"].contains(&key))
+        };
+        if let Some(path) = self.grid.keys().find(shapes_faults) {
+            let why = "its faults or limits depend on that; vary another key of a system or load, or search once for each value";
+            return fail(Exit::Usage, format!("a search cannot vary `{path}`, because {why}"));
+        }
+        self.load()
+            .or_exit(Exit::Invalid)?
+            .combinations(&self.grid)
+            .or_exit(Exit::Invalid)?;
+        *self = self.with_settings(|_| 0);
+        Ok(())
+    }
+
+    /// Applies one value of each path. `choose` returns its index, given the number of values.
+    pub(super) fn with_settings(&self, mut choose: impl FnMut(usize) -> usize) -> Self {
+        let mut changed = self.clone();
+        for (path, values) in &self.grid {
+            let text = &values[choose(values.len())];
+            // A number stays text, which keeps its spelling.
+            let parsed = text
+                .starts_with(['{', '[', '"', '\''])
+                .then(|| serde_saphyr::from_str::<Value>(text).ok());
+            changed.document["sweep"][path] = json!([parsed.flatten().unwrap_or_else(|| json!(text))]);
+        }
+        changed
+    }
+
+    /// Returns the name of its directory, which only equal schedules share.
+    pub(super) fn directory(&self) -> String {
+        format!(
+            "seed-{}-{:08x}",
+            self.seed(),
+            xxh3_64(self.complete().to_string().as_bytes()) >> 32
+        )
+    }
+
+    /// Identifies the search that starts from this schedule.
+    pub(super) fn identity(&self) -> String {
+        format!(
+            "{:016x}",
+            xxh3_64(json!([self.document, self.grid, self.hit]).to_string().as_bytes())
+        )
+    }
+
     pub(super) fn load(&self) -> Result<LoadedScenario, String> {
-        scenario::read("schedule.yaml", &self.yaml()).map_err(|error| error.to_string())
+        let loaded = scenario::read("schedule.yaml", &self.yaml()).and_then(|it| it.combinations(&Grid::new()));
+        loaded.map(|mut only| only.remove(0)).map_err(|error| error.to_string())
     }
 
     /// Fails if the system, the backend or this machine cannot run it.
     pub(super) fn plan(&self, backend: &str) -> Result<plan::Plan, String> {
         let plan = plan::plan(&self.load()?, None, backend).map_err(|error| error.to_string())?;
-        // A cluster's controller checks its own capabilities.
-        let missing = (!crate::kubernetes::runs_pods(backend)).then(|| plan::missing(&plan));
+        let missing = self.is_local.then(|| plan::missing(&plan));
         missing.flatten().map_or(Ok(plan), Err)
     }
 
@@ -172,9 +250,10 @@ impl Schedule {
                     None => kind.name.to_owned(),
                 },
             );
-        faults
-            .reduce(|all, next| format!("{all}, {next}"))
-            .unwrap_or_else(|| "no faults".to_owned())
+        let faults = faults.reduce(|all, next| format!("{all}, {next}"));
+        let settings = self.document["sweep"].as_object().into_iter().flatten();
+        let settings = settings.map(|(path, values)| format!(" with {path}={}", values[0]));
+        faults.unwrap_or_else(|| "no faults".to_owned()) + &String::from_iter(settings)
     }
 
     fn with_disk(&self) -> Self {
@@ -199,8 +278,33 @@ impl Schedule {
         changed
     }
 
+    /// Returns the document with the disks and the budgets that its steps need.
+    fn complete(&self) -> Value {
+        let (mut document, number) = (self.with_disk().document, self.steps().len());
+        // Shrinking may have removed or shortened that step.
+        if let Some((
+            LastingFault {
+                kind,
+                step,
+                classes,
+                within,
+            },
+            last,
+        )) = self.lasting.as_ref().zip(self.steps().last())
+            && step
+                .as_object()
+                .into_iter()
+                .flatten()
+                .all(|(key, value)| last[key] == *value)
+        {
+            let budget = |class| format!("{class}[fault:{number}-{kind}].worst_gap < {within}");
+            document["expect"]["recovery"] = classes.iter().map(budget).collect();
+        }
+        document
+    }
+
     pub(super) fn yaml(&self) -> String {
-        let document = self.with_disk().document;
+        let document = self.complete();
         let present = KEYS.iter().filter_map(|key| Some(json!({ *key: document.get(key)? })));
         // Serialising a `Value` cannot fail.
         present
@@ -223,7 +327,8 @@ impl Schedule {
         let mut steps = self.steps().to_vec();
         // Other steps may count on the end of one that has a fixed time.
         let last_timed = steps.iter().rposition(|it| it.get("at").is_some()).unwrap_or(0);
-        for lasts in steps[last_timed..]
+        let end = steps.len() - usize::from(self.lasting.is_some());
+        for lasts in steps[last_timed..end]
             .iter_mut()
             .filter(|it| it.get("every").is_none())
             .filter_map(|it| it.get_mut("heal_after"))

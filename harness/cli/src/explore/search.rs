@@ -1,5 +1,7 @@
 //! Decides which schedule runs next: a control, a random one, a variation of the slowest, or a simplification.
 
+use std::collections::VecDeque;
+
 use firedrill_core::base::{Exit, HumanDuration};
 
 use super::{
@@ -15,6 +17,8 @@ use crate::{
 const RUNS_DEFAULT: u32 = 20;
 /// Every so many schedules, one is a variation of the slowest.
 const VARY_EVERY: usize = 5;
+/// How many schedules are drawn before their turn. No later one can have started.
+const DRAWN_AHEAD: usize = 128;
 /// Attempts at a control that reaches a verdict.
 const CONTROL_ATTEMPTS: usize = 3;
 
@@ -107,19 +111,36 @@ impl<R: Runner> Search<'_, R> {
         let runs = limits
             .runs
             .unwrap_or(if limits.time.is_some() { u32::MAX } else { RUNS_DEFAULT });
-        for number in 1.. {
-            let is_over = number > runs as usize
-                || limits
-                    .time
-                    .is_some_and(|time| self.findings.elapsed_ms >= time.as_millis());
-            if is_over && !self.runner.is_replaying() {
-                break;
-            }
-            let seed = limits.seed.wrapping_add(number as u64 - 1);
-            let schedule = match self.findings.by_recovery().last() {
-                Some((_, slowest, _)) if number.is_multiple_of(VARY_EVERY) => generator.vary(slowest, seed),
-                _ => generator.draw(seed, limits.faults as usize),
+        let seed_of = |number: usize| limits.seed.wrapping_add(number as u64 - 1);
+        let (mut spare_generator, mut ahead) = (generator.clone(), VecDeque::new());
+        let mut random = (1..)
+            .filter(|it: &usize| !it.is_multiple_of(VARY_EVERY))
+            .map(|it| (it, generator.draw(seed_of(it), limits.faults as usize)));
+        for number in 1_usize.. {
+            ahead.extend(random.by_ref().take(DRAWN_AHEAD - ahead.len()));
+            let seed = seed_of(number);
+            // A variation depends on all results before it, so it cannot start early.
+            let drawn = (!number.is_multiple_of(VARY_EVERY))
+                .then(|| ahead.pop_front())
+                .flatten();
+            let schedule = match (drawn, self.findings.by_recovery().last()) {
+                (Some((_, drawn)), _) => drawn,
+                (None, Some((_, slowest, _))) => spare_generator.vary(slowest, seed),
+                (None, None) => spare_generator.draw(seed, limits.faults as usize),
             };
+            let has_time = limits
+                .time
+                .is_none_or(|time| self.findings.elapsed_ms < time.as_millis());
+            let is_due = |number| has_time && number <= runs as usize;
+            self.runner
+                .prepare(ahead.iter().filter(|it| is_due(it.0)).map(|it| &it.1))?;
+            // A schedule that has started may have failed, so it counts even beyond the limits.
+            if !is_due(number) && !self.runner.has_started(&schedule) {
+                match ahead.iter().any(|it| self.runner.has_started(&it.1)) {
+                    true => continue,
+                    false => break,
+                }
+            }
             let trial = self.run(&schedule, &format!("seed {seed}")).await?;
             self.findings.schedules.push((schedule.clone(), trial.clone()));
             let known = self
@@ -133,7 +154,7 @@ impl<R: Runner> Search<'_, R> {
                 .find(|failure| !known.clone().any(|it| it.trial.violates(&failure.check)))
             {
                 self.investigate(failure.clone(), schedule, trial).await?;
-                if !limits.keep_going && !self.runner.is_replaying() {
+                if !limits.keep_going {
                     break;
                 }
             }
@@ -143,19 +164,13 @@ impl<R: Runner> Search<'_, R> {
 
     /// A fault on links without traffic would have no verdict, so the search does not draw it.
     async fn leave_out_idle_links(&mut self, generator: &mut Generator) -> Ended<()> {
-        const PURPOSE: &str = "looking for traffic";
         let all = generator.doubtful_links();
         let probe = generator.traffic_probe(&all);
-        if all.is_empty() || probe.plan(self.backend).is_err() || !self.run(&probe, PURPOSE).await?.missed_traffic {
+        if all.is_empty() || probe.plan(self.backend).is_err() || !self.misses_traffic(probe).await? {
             return Ok(());
         }
         for links in &all {
-            if all.len() == 1
-                || self
-                    .run(&generator.traffic_probe([links]), PURPOSE)
-                    .await?
-                    .missed_traffic
-            {
+            if all.len() == 1 || self.misses_traffic(generator.traffic_probe([links])).await? {
                 let (from, to) = (&links.from, &links.to);
                 note(&format!(
                     "the nodes of `{from}` send nothing to the nodes of `{to}`, so no fault is drawn on those links"
@@ -169,6 +184,15 @@ impl<R: Runner> Search<'_, R> {
         Ok(())
     }
 
+    /// A probe is meant to be harmless, but a violation in it counts like any other.
+    async fn misses_traffic(&mut self, probe: Schedule) -> Ended<bool> {
+        let trial = self.run(&probe, "looking for traffic").await?;
+        if let Some(failure) = trial.failures.first() {
+            self.investigate(failure.clone(), probe, trial.clone()).await?;
+        }
+        Ok(trial.missed_traffic)
+    }
+
     async fn run(&mut self, schedule: &Schedule, purpose: &str) -> Ended<Trial> {
         let seconds = self.findings.elapsed_ms / 1000;
         let trial = self
@@ -178,7 +202,7 @@ impl<R: Runner> Search<'_, R> {
                 &format!("[{:>2}:{:02}] {purpose}:", seconds / 60, seconds % 60),
             )
             .await?;
-        self.findings.elapsed_ms += trial.took_ms;
+        self.findings.elapsed_ms = self.runner.elapsed_ms();
         Ok(trial)
     }
 
@@ -210,6 +234,9 @@ impl<R: Runner> Search<'_, R> {
         };
         let work = async {
             self.shrink(&mut found).await?;
+            let control = found.schedule.control();
+            self.runner
+                .prepare(std::iter::repeat_n(&found.schedule, self.trials()).chain([&control]))?;
             for _ in 0..self.trials() {
                 found.repeats.push(self.run(&found.schedule, "repeat").await?);
             }
@@ -234,12 +261,14 @@ impl<R: Runner> Search<'_, R> {
             let counted = simpler
                 .into_iter()
                 .map(|it| (misses.iter().filter(|missed| **missed == it).count(), it));
-            let open = counted.filter(|(count, it)| *count < self.trials() && it.load().is_ok());
-            let next = open.min_by_key(|it| it.0);
-            found.is_minimal = next.is_none();
-            let Some((_, next)) = next.filter(|_| self.findings.elapsed_ms < deadline_ms) else {
+            let mut open = Vec::from_iter(counted.filter(|(count, it)| *count < self.trials() && it.load().is_ok()));
+            open.sort_by_key(|it| it.0);
+            found.is_minimal = open.is_empty();
+            if open.is_empty() || self.findings.elapsed_ms >= deadline_ms {
                 return Ok(());
-            };
+            }
+            self.runner.prepare(open.iter().map(|it| &it.1))?;
+            let (_, next) = open.swap_remove(0);
             let trial = self.run(&next, "shrink").await?;
             match trial.failures.iter().find(|it| it.check == found.failure.check) {
                 Some(failure) => (found.failure, found.schedule, found.trial) = (failure.clone(), next, trial),

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::{
     search::Findings,
-    trial::{RUN, SCHEDULE, Trial},
+    trial::{SCHEDULE, Trial},
 };
 
 /// With fewer verdicts than this, a search without a violation is inconclusive.
@@ -105,7 +105,7 @@ impl Summary {
             trials: it.repeats.len(),
             control: it.control.as_ref().map(Trial::describe),
             file: dir.join(&it.trial.dir).join(SCHEDULE),
-            run: dir.join(&it.trial.dir).join(RUN),
+            run: dir.join(&it.trial.run),
         });
         Self {
             exit,

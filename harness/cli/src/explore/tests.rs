@@ -74,22 +74,76 @@ fn schedules_and_their_reductions_stay_within_the_fault_model() {
     assert!(most_without_power(&schedules("").0) > Some(1));
 }
 
-struct Scripted<F>(F);
+#[test]
+fn settings_upgrades_and_a_lasting_fault_are_drawn() {
+    let mut base = base("upgrades: ['2'], progress_within: 10s");
+    let grid = |path: &str| [(path.to_owned(), vec!["4".to_owned(), "6".to_owned()])].into();
+    assert!(base.clone().add_settings(grid("system.nodes")).is_err());
+    base.add_settings(grid("load[0].send.users")).unwrap();
+    let mut generator = Generator::new(&base, "sim", &["main".to_owned()].into()).unwrap();
+    let all = Vec::from_iter((0..20).map(|seed| generator.draw(seed, 3)));
+    assert!(all.iter().any(|it| it.kinds().contains("upgrade")));
+    let users = |it: &Schedule| json!(it.control().load().unwrap().scenario.load)[0]["send"]["users"].as_u64();
+    assert_eq!(BTreeSet::from_iter(all.iter().map(users)), [Some(4), Some(6)].into());
+    for schedule in all.iter().chain(&all[0].reductions()) {
+        let plan = schedule.plan("sim").unwrap();
+        let last = plan.steps.last().unwrap();
+        let budget = format!("send[fault:{}].worst_gap < 10s", last.id);
+        assert_eq!(
+            json!(plan.expect.recovery).to_string().contains(&budget),
+            last.heal_after_ms == Some(20_000)
+        );
+    }
+    assert!(
+        all.iter()
+            .all(|it| generator.vary(it, 1).steps()[3]["heal_after"] == "20s")
+    );
+}
+
+/// Each run takes a second. Of the prepared schedules, the first `early` start at once.
+struct Scripted<F> {
+    script: F,
+    early: usize,
+    started: Vec<Schedule>,
+    elapsed_ms: u64,
+}
 
 impl<F: FnMut(&Schedule) -> Trial> Runner for Scripted<F> {
     async fn run(&mut self, schedule: &Schedule, _: &str) -> Ended<Trial> {
-        Ok(Trial {
-            took_ms: 1000,
-            ..self.0(schedule)
-        })
+        self.elapsed_ms += 1000;
+        Ok((self.script)(schedule))
     }
 
-    fn is_replaying(&self) -> bool {
-        false
+    fn prepare<'a>(&mut self, schedules: impl Iterator<Item = &'a Schedule>) -> Ended<()> {
+        self.started.extend(schedules.take(self.early).cloned());
+        Ok(())
+    }
+
+    fn has_started(&self, schedule: &Schedule) -> bool {
+        self.started.contains(schedule)
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.elapsed_ms
     }
 }
 
+#[tokio::test]
+async fn schedule_that_started_early_counts_after_the_time_is_over() {
+    // The time ends after seed 20, and seed 25 is a variation, which cannot start early.
+    let script = |schedule: &Schedule| Trial {
+        never_recovered: schedule.seed() == 26,
+        ..Trial::default()
+    };
+    assert_eq!(search_ahead(4, script).await["exit_code"], 0);
+    assert_eq!(search_ahead(5, script).await["exit_code"], 5);
+}
+
 async fn search(script: impl FnMut(&Schedule) -> Trial) -> Value {
+    search_ahead(0, script).await
+}
+
+async fn search_ahead(early: usize, script: impl FnMut(&Schedule) -> Trial) -> Value {
     let limits = &Limits {
         time: Some(HumanDuration::from_secs(22)),
         runs: None,
@@ -103,7 +157,12 @@ async fn search(script: impl FnMut(&Schedule) -> Trial) -> Value {
         limits,
         backend: "sim",
         is_exact: false,
-        runner: Scripted(script),
+        runner: Scripted {
+            script,
+            early,
+            started: Vec::new(),
+            elapsed_ms: 0,
+        },
         findings: Findings::default(),
     };
     let stopped = search.explore(&base("")).await.err();
@@ -175,4 +234,24 @@ async fn no_fault_is_drawn_on_links_without_traffic() {
             (!missed_traffic, true)
         );
     }
+}
+
+#[tokio::test]
+async fn violation_in_the_probe_for_traffic_counts() {
+    let (mut runs, failure) = (
+        0,
+        Failure {
+            check: "lost-acked".to_owned(),
+            detail: String::new(),
+            is_budget: false,
+        },
+    );
+    let script = |_: &Schedule| {
+        runs += 1;
+        Trial {
+            failures: Vec::from_iter((runs == 2).then(|| failure.clone())),
+            ..Trial::default()
+        }
+    };
+    assert_eq!(search(script).await["exit_code"], 7);
 }

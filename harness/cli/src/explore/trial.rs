@@ -1,41 +1,30 @@
-//! Runs one schedule, and keeps a journal of the results. The search depends only on those, so it resumes by replaying
-//! them.
+//! Turns schedules into jobs, and their outcomes into trials. The search depends only on those, so it resumes by asking the
+//! scheduler for the same jobs again.
 
 use std::{
-    collections::{BTreeSet, VecDeque},
-    fs::{self, File},
-    io::{Read as _, Write as _},
-    path::{Path, PathBuf},
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
 };
 
 use firedrill::analysis::{
+    checks::Verdict,
     metrics::{Measurement, recovery::Row},
-    verdict::RunResult,
+    verdict::BudgetVerdict,
 };
-use firedrill_core::{
-    base::{Exit, RunClock},
-    history::HarnessKind,
-};
-use firedrill_proto::firedrill::v1::{RunEnded, Verdict};
-use serde::{Deserialize, Serialize};
+use firedrill_core::{base::Exit, history::HarnessKind};
 
 use super::schedule::Schedule;
 use crate::{
-    batch::{self, Job},
-    error::{Ended, OrExit as _, fail},
+    error::Ended,
     output::note,
-    run,
-    runtime::Signals,
-    spinner::spinner,
+    scheduler::{Job, Outcome, Scheduler},
 };
 
-const JOURNAL: &str = "trials.jsonl";
 /// In a trial's directory.
 pub(super) const SCHEDULE: &str = "schedule.yaml";
-pub(super) const RUN: &str = "run";
 
-/// A violated check, or an exceeded budget on loss.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// A violated check, or an exceeded budget on loss or progress.
+#[derive(Clone, Debug)]
 pub(super) struct Failure {
     /// The check's name, or the budget.
     pub(super) check: String,
@@ -44,12 +33,11 @@ pub(super) struct Failure {
 }
 
 /// The result of one run.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Trial {
-    /// Identifies the backend and the scenario.
-    pub(super) fingerprint: String,
-    /// Below the search's directory.
+    /// The directories of the schedule and of this run of it, below the search's directory.
     pub(super) dir: PathBuf,
+    pub(super) run: PathBuf,
     pub(super) took_ms: u64,
     pub(super) failures: Vec<Failure>,
     /// Why it neither passed nor failed.
@@ -69,7 +57,7 @@ impl Trial {
     }
 
     pub(super) fn describe(&self) -> String {
-        let checks = Vec::from_iter(self.failures.iter().map(|it| &*it.check)).join(", ");
+        let checks = Vec::from_iter(BTreeSet::from_iter(self.failures.iter().map(|it| &*it.check))).join(", ");
         match (&self.no_verdict, self.recovery_ms) {
             _ if !checks.is_empty() => format!("violates {checks}"),
             (Some(why), _) => format!("no verdict: {}", why.lines().next().unwrap_or_default()),
@@ -78,23 +66,25 @@ impl Trial {
         }
     }
 
-    fn of(exit: Exit, ended: &RunEnded) -> Self {
-        let checks = ended.checks.iter().filter(|it| it.verdict() == Verdict::Fail);
+    fn of(outcome: &Outcome) -> Self {
+        let (exit, result) = (outcome.exit, outcome.result.clone().unwrap_or_default());
+        let checks = result.findings.iter().filter(|it| it.verdict == Verdict::Fail);
         let checks = checks.map(|it| Failure {
-            check: it.name.clone(),
-            detail: it.detail.clone(),
+            check: it.name.to_owned(),
+            detail: it.counterexample.clone().unwrap_or_default(),
             is_budget: false,
         });
-        let budgets = ended.budgets.iter().filter(|it| it.verdict() == Verdict::Fail);
+        let budgets = result.budgets.iter().filter(|it| it.verdict == BudgetVerdict::Fail);
         let budgets = budgets.map(|it| Failure {
-            check: it.expression.clone(),
-            detail: ended.reasons.join("; "),
+            // The budget on progress names its fault by a number that shrinking changes.
+            check: match it.expr.parse::<firedrill_core::base::Expr>() {
+                Ok(expr) if expr.select.contains_key("fault") => "progress_within".to_owned(),
+                _ => it.expr.clone(),
+            },
+            detail: outcome.reasons.join("; "),
             is_budget: true,
         });
-        let failures = Vec::from_iter(checks.chain(budgets));
-        let rows = serde_json::from_str::<RunResult>(&ended.run_json)
-            .map(|it| it.rows)
-            .unwrap_or_default();
+        let (failures, rows) = (Vec::from_iter(checks.chain(budgets)), &result.rows);
         let times = rows.iter().flat_map(|row| {
             ["time_to_full_recovery_ms", "time_to_recover_after_heal_ms"].map(|it| row.intervals_ms.get(it))
         });
@@ -107,7 +97,8 @@ impl Trial {
             .contains(&Measurement::Never)
         };
         Self {
-            no_verdict: (exit != Exit::Pass && failures.is_empty()).then(|| ended.reasons.join("\n")),
+            no_verdict: (exit != Exit::Pass && failures.is_empty()).then(|| outcome.reasons.join("\n")),
+            took_ms: outcome.duration_ms() as u64,
             recovery_ms: times.flatten().map(|[low, _]| low.max(0.0).round()).reduce(f64::max),
             never_recovered: exit != Exit::Pass && rows.iter().any(|row| row.is_summary() && is_stuck(row)),
             failures,
@@ -121,89 +112,60 @@ pub(super) trait Runner {
     /// `label` starts the line that shows the progress.
     async fn run(&mut self, schedule: &Schedule, label: &str) -> Ended<Trial>;
 
-    /// Returns whether results from before an interruption are left.
-    fn is_replaying(&self) -> bool;
+    /// Names the schedules that the search expects to run next, so that they can start early.
+    fn prepare<'a>(&mut self, schedules: impl Iterator<Item = &'a Schedule>) -> Ended<()>;
+
+    /// Returns whether the next run of `schedule` has begun, early or before an interruption.
+    fn has_started(&self, schedule: &Schedule) -> bool;
+
+    fn elapsed_ms(&self) -> u64;
 }
 
-/// Runs each schedule in a new directory below `dir`.
-pub(super) struct JournalledRunner {
-    dir: PathBuf,
-    backend: String,
-    signals: Signals,
-    journal: File,
-    recorded: VecDeque<Trial>,
+/// Runs schedules as the jobs `seed-SEED-HASH/run-N`.
+pub(super) struct ScheduledRunner<'a> {
+    pub(super) scheduler: Scheduler<'a>,
+    backend: &'a str,
+    /// How many runs of each schedule the search has seen, by directory.
+    seen: BTreeMap<String, usize>,
     slowest_ms: Option<f64>,
 }
 
-impl JournalledRunner {
-    pub(super) fn open(dir: &Path, backend: &str, resumes: bool) -> Ended<Self> {
-        let (path, mut text) = (dir.join(JOURNAL), Vec::new());
-        let action = format!("open the search's journal {}", path.display());
-        let mut journal = File::options()
-            .read(true)
-            .append(true)
-            .create_new(!resumes)
-            .open(&path)
-            .or_fail_to(&action, Exit::Usage)?;
-        journal
-            .try_lock()
-            .or_else(|_| fail(Exit::Usage, format!("another search is using {}", dir.display())))?;
-        journal.read_to_end(&mut text).or_fail_to(&action, Exit::Usage)?;
-        // A crash may have torn the last line.
-        text.truncate(text.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
-        let recorded = serde_json::Deserializer::from_slice(&text)
-            .into_iter()
-            .collect::<Result<_, _>>()
-            .or_fail_to(&action, Exit::Usage)?;
-        journal.set_len(text.len() as u64).or_fail_to(&action, Exit::Internal)?;
-        Ok(Self {
-            dir: dir.to_owned(),
-            backend: backend.to_owned(),
-            signals: Signals::listen_or_report()?,
-            journal,
-            recorded,
+impl<'a> ScheduledRunner<'a> {
+    pub(super) const fn new(scheduler: Scheduler<'a>, backend: &'a str) -> Self {
+        Self {
+            scheduler,
+            backend,
+            seen: BTreeMap::new(),
             slowest_ms: None,
+        }
+    }
+
+    /// Returns the name of the next job in `dir`, after skipping some.
+    fn job_name(&self, dir: &str, skipped: usize) -> String {
+        format!("{dir}/run-{}", self.seen.get(dir).unwrap_or(&0) + skipped + 1)
+    }
+
+    fn job(&self, schedule: &Schedule, name: String) -> Result<Job, String> {
+        schedule.plan(self.backend)?;
+        Ok(Job {
+            path: self
+                .scheduler
+                .root()
+                .join(&name)
+                .with_file_name(SCHEDULE)
+                .display()
+                .to_string(),
+            generated: Some(schedule.yaml()),
+            name,
+            ..Job::new(&schedule.load()?, schedule.seed())
         })
     }
 
-    async fn execute(&mut self, schedule: &Schedule, yaml: String) -> Ended<Trial> {
-        let (dir, clock) = (
-            batch::create_numbered_dir(&self.dir, "trial").or_exit(Exit::Internal)?,
-            RunClock::start(),
-        );
-        let (file, run) = (dir.join(SCHEDULE), dir.join(RUN));
-        fs::write(&file, schedule.yaml()).or_fail_to(format!("write {}", file.display()), Exit::Internal)?;
-        let job = Job {
-            yaml,
-            path: file.display().to_string(),
-            scenario: "explored".to_owned(),
-            seed: schedule.seed(),
-            dir: Some(run.clone()),
-        };
-        let ended = run::run_silently(&job, &self.backend, &mut self.signals).await;
-        let (exit, ended) = ended.unwrap_or_else(|error| {
-            (
-                Exit::Invalid,
-                RunEnded {
-                    reasons: vec![error.to_string()],
-                    ..RunEnded::default()
-                },
-            )
-        });
-        if exit == Exit::HealFailed {
-            return fail(exit, ended.reasons.join("\n"));
-        } else if exit == Exit::Interrupted || self.signals.any_received() {
-            return fail(
-                Exit::Interrupted,
-                format!(
-                    "interrupted; to continue, repeat the command with --resume {}",
-                    self.dir.display()
-                ),
-            );
-        }
-        let mut trial = Trial::of(exit, &ended);
+    /// Also removes the files that a long search has no room for.
+    fn evaluate(&mut self, schedule: &Schedule, outcome: &Outcome) -> Trial {
+        let mut trial = Trial::of(outcome);
         if (schedule.steps().is_empty() || trial.no_verdict.is_some())
-            && let Ok(analysis) = firedrill_analysis::verdict::analyze(&run)
+            && let Ok(analysis) = firedrill_analysis::verdict::analyze(&outcome.dir)
         {
             trial.missed_traffic = analysis.history.has_event(HarnessKind::NotTriggered);
             let systems = analysis.history.systems.into_values();
@@ -211,58 +173,69 @@ impl JournalledRunner {
                 .filter(|it| it.observed.iter().flat_map(|it| it.groups()).any(|it| it.leader))
                 .map(|it| it.name)
                 .collect();
-        } else if exit == Exit::Pass && trial.recovery_ms <= self.slowest_ms {
-            let _ = fs::remove_dir_all(&run);
+        } else if outcome.exit == Exit::Pass && trial.recovery_ms <= self.slowest_ms {
+            outcome.prune();
         }
-        // A long search would fill the disk with the nodes' data.
-        let _ = fs::remove_dir_all(run.join(firedrill::controller::NODE_DATA));
-        Ok(Trial {
-            dir: dir.file_name().unwrap_or_default().into(),
-            took_ms: clock.now().0 / 1_000_000,
-            ..trial
-        })
-    }
-}
-
-impl Runner for JournalledRunner {
-    async fn run(&mut self, schedule: &Schedule, label: &str) -> Ended<Trial> {
-        let yaml = schedule
-            .load()
-            .map_or_else(|_| schedule.yaml(), |it| it.standalone_text());
-        let fingerprint = format!("{} {:016x}", self.backend, xxhash_rust::xxh3::xxh3_64(yaml.as_bytes()));
-        let line = format!("{label} {}", schedule.outline());
-        let trial = match self.recorded.pop_front() {
-            Some(trial) if trial.fingerprint == fingerprint => trial,
-            Some(_) => {
-                return fail(
-                    Exit::Usage,
-                    format!(
-                        "{} holds another search; only --for and --runs may change when resuming",
-                        self.dir.display()
-                    ),
-                );
-            }
-            None => {
-                let _spinner = spinner(line.clone());
-                let trial = Trial {
-                    fingerprint,
-                    ..Box::pin(self.execute(schedule, yaml)).await?
-                };
-                let record = format!("{}\n", serde_json::json!(trial));
-                self.journal
-                    .write_all(record.as_bytes())
-                    .or_fail_to("write the search's journal", Exit::Internal)?;
-                trial
-            }
-        };
+        let _ = outcome
+            .dir
+            .canonicalize()
+            .and_then(|dir| firedrill::controller::remove_node_data(&dir));
         if trial.no_verdict.is_none() && trial.recovery_ms > self.slowest_ms {
             self.slowest_ms = trial.recovery_ms;
         }
-        note(&format!("{line}: {} ({})", trial.describe(), trial.dir.display()));
-        Ok(trial)
+        trial.run = outcome
+            .dir
+            .strip_prefix(self.scheduler.root())
+            .unwrap_or(&outcome.dir)
+            .into();
+        trial
+    }
+}
+
+impl Runner for ScheduledRunner<'_> {
+    async fn run(&mut self, schedule: &Schedule, label: &str) -> Ended<Trial> {
+        let (dir, line) = (schedule.directory(), format!("{label} {}", schedule.outline()));
+        self.scheduler.activity = Some(line.clone());
+        let trial = match self.job(schedule, self.job_name(&dir, 0)) {
+            Ok(job) => {
+                let outcome = Box::pin(self.scheduler.wait(job)).await?;
+                self.evaluate(schedule, &outcome)
+            }
+            Err(why) => Trial {
+                no_verdict: Some(why),
+                ..Trial::default()
+            },
+        };
+        note(&format!("{line}: {} ({dir})", trial.describe()));
+        *self.seen.entry(dir.clone()).or_default() += 1;
+        Ok(Trial {
+            dir: dir.into(),
+            ..trial
+        })
     }
 
-    fn is_replaying(&self) -> bool {
-        !self.recorded.is_empty()
+    fn prepare<'a>(&mut self, schedules: impl Iterator<Item = &'a Schedule>) -> Ended<()> {
+        let (mut dirs, mut names) = (Vec::new(), BTreeSet::new());
+        for schedule in schedules.take(self.scheduler.lookahead()) {
+            let dir = schedule.directory();
+            let name = self.job_name(&dir, dirs.iter().filter(|it| **it == dir).count());
+            if !self.scheduler.is_submitted(&name)
+                && let Ok(job) = self.job(schedule, name.clone())
+            {
+                self.scheduler.submit(job)?;
+            }
+            dirs.push(dir);
+            names.insert(name);
+        }
+        self.scheduler.withdraw(|name| names.contains(name));
+        Ok(())
+    }
+
+    fn has_started(&self, schedule: &Schedule) -> bool {
+        self.scheduler.has_started(&self.job_name(&schedule.directory(), 0))
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.scheduler.elapsed_ms()
     }
 }

@@ -43,15 +43,21 @@ impl Token {
         })
     }
 
-    /// Generates a token of 256 bits and stores it in a file that only this user can read.
+    /// Returns 256 random bits in hexadecimal.
+    pub(crate) fn random_text() -> io::Result<String> {
+        let mut bytes = [0; 32];
+        getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
+        let text = bytes.iter().fold(String::new(), |mut text, byte| {
+            let _ = write!(text, "{byte:02x}");
+            text
+        });
+        Ok(text)
+    }
+
+    /// Generates a token and stores it in a file that only this user can read.
     pub(crate) fn generate(path: &Path) -> Result<Self, TokenError> {
         let generate = || {
-            let mut bytes = [0; 32];
-            getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
-            let text = bytes.iter().fold(String::new(), |mut text, byte| {
-                let _ = write!(text, "{byte:02x}");
-                text
-            });
+            let text = Self::random_text()?;
             let dir = path.parent().unwrap_or(Path::new("."));
             fs::create_dir_all(dir)?;
             // A temporary file has mode 0600 from the start, and replaces a stale token in one step.

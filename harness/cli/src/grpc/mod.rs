@@ -19,6 +19,6 @@ pub(crate) use download::download;
 pub(crate) use embedded::embed;
 #[cfg(feature = "kubernetes")]
 pub(crate) use remote::client;
-pub(crate) use remote::{Client, ConnectError, Credentials, connect};
+pub(crate) use remote::{Client, Credentials, connect};
 pub(crate) use results::verdict_name;
 pub(crate) use server::{Access, ServeError, router};

@@ -7,16 +7,14 @@
 //! - `cells`: enumerates and samples the cells;
 //! - `scenario`: generates a cell's scenario file;
 //! - `outcome`: the result of a cell;
-//! - `state`: the state file for resuming;
 //! - `table`: formats the results;
-//! - `command`: arguments and main loop.
+//! - `command`: arguments, and the jobs for the scheduler.
 
 mod cells;
 mod command;
 mod operations;
 mod outcome;
 mod scenario;
-mod state;
 mod table;
 
 pub(crate) use command::{Args, main};

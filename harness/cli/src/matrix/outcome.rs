@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 use firedrill_analysis::{checks::Verdict, metrics::admin::OperationMetrics, verdict::RunResult};
 use firedrill_core::base::Exit;
 use firedrill_fault::interrupt_id;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 /// The result of a cell.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub(super) struct Outcome {
     /// Name of the cell.
     pub(super) cell: String,
@@ -23,7 +23,7 @@ pub(super) struct Outcome {
     /// Number of checks that passed. `violated` is the number that were violated.
     pub(super) passed: u64,
     pub(super) violated: u64,
-    /// Total time of all attempts, including startup and analysis.
+    /// Total time of all attempts, on the runs' own clocks.
     pub(super) seconds: f64,
     /// Number of attempts.
     pub(super) tries: u32,

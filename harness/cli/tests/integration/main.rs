@@ -6,6 +6,7 @@ mod backends;
 mod batch;
 mod benches;
 mod common;
+mod experiments;
 mod fail_fast;
 mod fuzz_smoke;
 mod history;
@@ -53,6 +54,14 @@ fn untimed_tests() -> Vec<UntimedTest> {
         acknowledgement_before_sync_violates_an_invariant,
         nodes_are_added_removed_and_upgraded_under_load,
         sends_are_attributed_to_the_new_shard_after_a_split);
+    add!(experiments:
+        sweep_names_the_stage_and_has_the_same_histories_in_parallel,
+        wrong_setting_is_refused_before_anything_starts,
+        find_brackets_the_longest_outage_within_the_budget,
+        resume_keeps_a_timeout_and_the_failure_of_a_killed_run,
+        merge_passes_only_with_every_shard,
+        negative_control_must_fail_in_the_expected_way,
+        compare_runs_both_sides_until_it_can_decide);
     add!(two_systems:
         fault_is_attributed_to_its_system_and_users_spill_over,
         bystander_survives_30x_load_on_shared_discovery);

@@ -21,6 +21,9 @@ pub struct Plan<System, Load, Fault> {
     pub profile: Option<String>,
     /// The value of `--system`, if any.
     pub on_system: Option<String>,
+    /// The value that a sweep gave to each path, such as `load[0].rate`.
+    #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub settings: std::collections::BTreeMap<String, String>,
     /// The command that reproduces the run, if it has no scenario file.
     pub command: Option<String>,
     /// The scenario's description.
@@ -164,6 +167,7 @@ impl<System, Load, Fault> Plan<System, Load, Fault> {
             path: self.path.clone(),
             profile: self.profile.clone(),
             on_system: self.on_system.clone(),
+            settings: self.settings.clone(),
             command: self.command.clone(),
             description: self.description.clone(),
             seed: self.seed,

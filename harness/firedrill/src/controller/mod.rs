@@ -49,7 +49,7 @@ pub use load_share::LoadShare;
 pub use nodes::NodeInfo;
 pub use policy::Policy;
 pub use requests::{Addresses, InjectedFault, RecoveryStatus};
-pub use run_dir::NODE_DATA;
+pub use run_dir::{NODE_DATA, remove_node_data};
 pub use run_dir::{RUNS_DIR, RunDirError, create as create_run_dir, create_test_run_dir};
 pub use runs::{Controller, RunInfo, RunState, StartRequest};
 

@@ -79,7 +79,7 @@ pub(super) fn is_inside(path: &Path, dir: &Path) -> bool {
 ///
 /// # Errors
 /// Fails without removing anything if something is mounted below them, because the run may not have created that.
-pub(super) fn remove_node_data(dir: &Path) -> io::Result<()> {
+pub fn remove_node_data(dir: &Path) -> io::Result<()> {
     let data = dir.join(NODE_DATA);
     let mounts = fs::read("/proc/self/mounts").unwrap_or_default();
     match is_mounted_below(&String::from_utf8_lossy(&mounts), &data) {

@@ -178,6 +178,11 @@ impl Controller {
         }
         let scenario =
             scenario::read_with(path, &request.yaml, driver).map_err(|error| RunError::Invalid(error.render(false)))?;
+        if !scenario.scenario.sweep.is_empty() {
+            return Err(RunError::Invalid(format!(
+                "{path} has a `sweep`, but this call starts one run; use `firedrill run`, or remove the key"
+            )));
+        }
         let backend = if request.backend.is_empty() {
             firedrill_backend::DEFAULT
         } else {

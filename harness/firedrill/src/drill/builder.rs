@@ -38,7 +38,7 @@ pub struct Builder {
 }
 
 /// The top-level scenario keys that a drill would overwrite or ignore, and what to do instead.
-const RESERVED_KEYS: [(&str, &str); 9] = [
+const RESERVED_KEYS: [(&str, &str); 10] = [
     ("version", "remove it"),
     ("name", "use `Builder::name`"),
     ("seed", "use `Builder::seed`"),
@@ -47,6 +47,7 @@ const RESERVED_KEYS: [(&str, &str); 9] = [
     ("steps", "inject the faults through the `Cluster`"),
     ("repeat", "start a cluster for each repetition"),
     ("profiles", "set the values directly"),
+    ("sweep", "start a cluster for each value"),
     ("portable", "use a scenario file"),
 ];
 

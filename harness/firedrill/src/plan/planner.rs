@@ -64,6 +64,7 @@ pub fn plan(loaded: &LoadedScenario, seed: Option<u64>, backend: &str) -> Result
         path: loaded.path.clone(),
         profile: scenario.profile.clone(),
         on_system: scenario.on_system.clone(),
+        settings: scenario.settings.clone(),
         description: scenario.description.trim().to_owned(),
         seed,
         backend: backend.name.to_owned(),

@@ -24,6 +24,13 @@ pub struct FaultModel {
     /// The duration of the longest fault. It should be well above the time that the system takes to fail over. Defaults
     /// to 8s.
     pub longest: HumanDuration,
+    /// The `releases` to which a rolling upgrade may be drawn. Defaults to none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub upgrades: Vec<String>,
+    /// The longest gap that clients may see while one of at least three nodes stays down or cut off. Each schedule then ends with
+    /// such a fault, for twice this time. Defaults to no such promise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress_within: Option<HumanDuration>,
 }
 
 /// A limit on a number of nodes.
@@ -62,6 +69,8 @@ impl Default for FaultModel {
             corruption: Extent::None,
             exclude: Vec::new(),
             longest: HumanDuration::from_secs(8),
+            upgrades: Vec::new(),
+            progress_within: None,
         }
     }
 }
@@ -71,6 +80,10 @@ impl FaultModel {
         let kinds = Vec::from_iter(firedrill_fault::all().iter().map(|it| it.name));
         for (index, name) in self.exclude.iter().enumerate() {
             findings.check_known(&format!("{path}.exclude[{index}]"), "fault", name, &kinds);
+        }
+        if let Some(within) = self.progress_within {
+            let range = HumanDuration::from_secs(1)..=HumanDuration::from_secs(300);
+            findings.check_range(&format!("{path}.progress_within"), within, range);
         }
         findings.check_range(
             &format!("{path}.longest"),

@@ -36,7 +36,7 @@ pub(super) fn merge(base: &mut Value, patch: &Value) {
     *base = merged.into();
 }
 
-/// Turns the fractions of a system section into text, and other numbers that would be written back differently, so that
+/// Turns the fractions of a system or a sweep into text, and other numbers that would be written back differently, so that
 /// an argument such as `1.10` or `0x10` reaches the program as written.
 pub(super) fn keep_spelling(file: &mut Value, text: &str) {
     fn visit(value: &mut Value, path: &mut Vec<String>, outline: &Outline, text: &str) {
@@ -67,7 +67,7 @@ pub(super) fn keep_spelling(file: &mut Value, text: &str) {
         .into_iter()
         .flat_map(|systems| systems.keys());
     let mut paths: Vec<_> = names.map(|name| vec!["systems".to_owned(), name.clone()]).collect();
-    paths.push(vec!["system".to_owned()]);
+    paths.extend(["system", "sweep"].map(|key| vec![key.to_owned()]));
     for mut path in paths {
         let system = path.iter().try_fold(&mut *file, |value, key| value.get_mut(key));
         // Other kinds have real fractions.

@@ -26,6 +26,7 @@ mod register;
 mod rules;
 mod schema;
 mod step;
+mod sweep;
 mod system;
 mod units;
 
@@ -49,6 +50,7 @@ pub use reader::{fuzz_load, load, read};
 pub use rules::{Context, Driver};
 pub use schema::{schema, schema_text};
 pub use step::{Step, When};
+pub use sweep::{Grid, Settings};
 pub use system::{
     BuildSystem, NodeMain, RegisteredSystem, SystemEntry, SystemInfo, SystemKind, SystemSettings, Systems,
 };

@@ -80,6 +80,13 @@ pub struct Scenario {
     #[serde(default = "once")]
     #[schemars(range(min = 1, max = 1000))]
     pub repeat: u32,
+    /// The values to try for each path, such as `load[0].rate: [100/s, 200/s]`. Every combination runs `repeat` times.
+    /// `--set` replaces the values of a path. Defaults to none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sweep: BTreeMap<String, Vec<Value>>,
+    /// The applied values of a sweep. `firedrill run` sets it; do not set it in a file.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
     /// The timeline for other systems, which `--system` selects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub portable: Option<PortableEntry>,

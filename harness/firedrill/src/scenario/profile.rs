@@ -7,6 +7,7 @@ use firedrill_core::base::did_you_mean;
 
 use super::{
     error::ScenarioError,
+    layers::keep_spelling,
     model::SCALED,
     parser::{LoadedScenario, untyped},
     paths::place_at,
@@ -29,6 +30,7 @@ impl LoadedScenario {
             return Err(ScenarioError::for_file(&self.path, message, &help));
         };
         let mut value = untyped(&self.path, &self.text)?;
+        keep_spelling(&mut value, &self.text);
         for (path, set) in &profile.set {
             let place = place_at(&mut value, path).ok_or_else(|| {
                 let message = format!("profile `{name}` sets `{path}`, which is not in the file");

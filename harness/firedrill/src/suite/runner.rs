@@ -24,7 +24,7 @@ struct Run {
     dir: PathBuf,
 }
 
-/// Runs every seed of a scenario, each up to `tries` times while it is inconclusive. The error holds the reasons and
+/// Runs every seed and setting of a scenario, each up to `tries` times while it is inconclusive. The error holds the reasons and
 /// summary of the first run that does not end as the scenario expects.
 pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -> Result<(), SuiteError> {
     let loaded = scenario::load(file).map_err(|error| SuiteError::Scenario(error.into()))?;
@@ -37,7 +37,12 @@ pub(super) fn run_scenario(name: &str, file: &Path, backend: &str, tries: u32) -
         .enable_all()
         .build()
         .map_err(SuiteError::Runtime)?;
-    for offset in 0..u64::from(plan.repeat) {
+    let combinations = loaded.combinations(&scenario::Grid::new());
+    let combinations = combinations.map_err(|error| SuiteError::Scenario(error.into()))?;
+    for (loaded, offset) in combinations
+        .iter()
+        .flat_map(|it| (0..u64::from(plan.repeat)).map(move |offset| (it, offset)))
+    {
         let run_once = || -> Result<Run, SuiteError> {
             let dir = create_test_run_dir(name).map_err(SuiteError::RunDir)?;
             let request = StartRequest {

@@ -10,9 +10,10 @@ use firedrill_analysis::verdict::RunAnalysis;
 use minijinja::{AutoEscape, Environment, Value, context, value::Serde};
 use serde::Serialize;
 
+pub(crate) use self::scale::round_up_step;
 use self::{
     lanes::{PlacedLane, place},
-    scale::{LEFT, RIGHT, TimeAxis, WIDTH, round_to_tenth, round_up_step, text_width},
+    scale::{LEFT, RIGHT, TimeAxis, WIDTH, round_to_tenth, text_width},
 };
 use crate::{
     render_error::RenderError,

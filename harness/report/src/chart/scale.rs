@@ -44,7 +44,7 @@ pub(super) fn text_width(text: &str) -> f64 {
 }
 
 /// Rounds `least` up to 1, 2 or 5 times a power of ten.
-pub(super) fn round_up_step(least: f64) -> f64 {
+pub(crate) fn round_up_step(least: f64) -> f64 {
     let power = 10f64.powf(least.max(1e-3).log10().floor());
     let steps = [1.0, 2.0, 5.0, 10.0].map(|factor| factor * power);
     steps.into_iter().find(|step| *step >= least).unwrap_or(10.0 * power)

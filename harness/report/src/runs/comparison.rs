@@ -1,10 +1,34 @@
 //! The table that compares the metrics of two sets of runs.
 
-use firedrill_analysis::runs::{CONFIDENCE_ALL, Change, Comparison, Key, Side};
+use firedrill_analysis::runs::{CONFIDENCE_ALL, Change, Comparison, Key, MetricComparison, Side};
 
 use crate::text::columns::aligned;
 
-/// Formats the comparison as a table, followed by totals and caveats.
+/// Says how one metric changed, and how small a change the runs could have shown.
+fn lead(metric: &MetricComparison) -> Option<String> {
+    let (unit, before, after) = (metric.key.column.unit, metric.a.median?, metric.b.median?);
+    let share = |ms: f64| Some(100.0 * ms / before).filter(|it| it.is_finite());
+    let limit = metric.smallest_visible.map_or_else(
+        || "these runs are too few to show any change".to_owned(),
+        |least| {
+            let share = share(least).map(|it| format!(" ({it:.0} % of A)")).unwrap_or_default();
+            format!(
+                "the smallest increase that these runs could show is {}{share}",
+                unit.human(least)
+            )
+        },
+    );
+    let (label, change) = (metric.key.label(), metric.change.as_str());
+    let growth = share(after - before)
+        .map(|it| format!(" ({it:+.0} %)"))
+        .unwrap_or_default();
+    let (before, after) = (unit.human(before), unit.human(after));
+    Some(format!(
+        "  {change}: {label} went from {before} to {after}{growth}\n  {limit}\n\n"
+    ))
+}
+
+/// Formats the primary metric, a table of all metrics, totals and caveats.
 #[must_use]
 pub fn comparison_table(comparison: &Comparison) -> String {
     let head = ["", "A", "B", "B - A", "interval", "A runs", "B runs", "verdict"];
@@ -42,7 +66,7 @@ pub fn comparison_table(comparison: &Comparison) -> String {
             metric.change.as_str().to_owned(),
         ]);
     }
-    let mut out = aligned(&lines);
+    let mut out = comparison.primary().and_then(lead).unwrap_or_default() + &aligned(&lines);
     let count = |change| {
         comparison
             .metrics
@@ -82,6 +106,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn leads_with_the_primary_metric_and_the_smallest_visible_change() {
+        let runs = |shift: f64| readings(&[900.0, 950.0, 1000.0, 1050.0, 1100.0].map(|it| json!(it + shift)));
+        let table = |shift| comparison_table(&compare(&runs(0.0), &runs(shift), &[]));
+        assert!(
+            table(0.0).contains("could show is 150 ms (15 % of A)"),
+            "{}",
+            table(0.0)
+        );
+        assert!(!table(149.0).starts_with("  worse"));
+        assert!(table(151.0).starts_with("  worse: send downtime went from 1.00 s to 1.15 s (+15 %)"));
+    }
 
     #[test]
     fn table_gives_the_reason_for_a_verdict() {

@@ -126,16 +126,27 @@ fn reproduce(history: &History) -> String {
     } else {
         &plan.path
     });
-    let option = |name, value: &Option<String>| value.as_ref().map(|it| format!(" --{name} {}", quote(it)));
+    let option = |name: &str, value: &Option<String>| value.as_ref().map(|it| format!(" --{name} {}", quote(it)));
     let profile = option("profile", &plan.profile).unwrap_or_default();
     let system = option("system", &plan.on_system).unwrap_or_default();
+    let settings = plan.settings.iter().filter_map(|(path, value)| {
+        // A comma would separate two values.
+        let is_split = value.contains(',') && !value.starts_with(['{', '[', '"', '\'']);
+        let value = if is_split {
+            serde_json::json!(value).to_string()
+        } else {
+            value.clone()
+        };
+        option("set", &Some(format!("{path}={value}")))
+    });
+    let settings = String::from_iter(settings);
     let fail_fast = if history.has_event(HarnessKind::FailedFast) {
         " --fail-fast"
     } else {
         ""
     };
     format!(
-        "firedrill run {scenario}{profile}{system} --seed {} --backend {}{fail_fast}",
+        "firedrill run {scenario}{profile}{system}{settings} --seed {} --backend {}{fail_fast}",
         plan.seed, plan.backend
     )
 }

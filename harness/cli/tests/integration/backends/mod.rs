@@ -169,6 +169,9 @@ pub(crate) fn tests() -> Vec<Test> {
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         add!([], termination(signal): signal_heals_and_cleans_up);
     }
+    for signal in [Signal::SIGINT, Signal::SIGKILL] {
+        add!([], termination(signal): parallel_batch_leaves_nothing_running_after);
+    }
     for cleaner in ["heal", "agent", "run"] {
         add!([], termination(cleaner): killed_harness_is_cleaned_up_by);
     }

@@ -82,6 +82,18 @@ pub(super) fn interrupt_ends_batch_and_is_recorded_in_summary() {
     assert!(is_recorded, "{summary:#}");
 }
 
+pub(super) fn parallel_batch_leaves_nothing_running_after(sent: Signal) {
+    // The runs outlast the test's timeout, so they cannot end by themselves.
+    let (bench, scenario) = (Bench::new(), scenario(json!({ "at": "200s", "restart": "all" })));
+    let mut run = Running::of(&mut bench.command(&scenario.to_string(), &["--repeat=3", "--jobs=2"]));
+    let nodes = || processes_of(&bench.path("out"));
+    poll_until(|| nodes().len() == 6);
+    run.signal(sent);
+    assert_eq!(run.wait(), (sent == Signal::SIGINT).then_some(130));
+    poll_until(|| nodes().is_empty());
+    assert_eq!(bench.read("out/batch.jsonl").matches("started").count(), 2);
+}
+
 /// The nodes die with the harness. The subcommand `cleaner` kills a process of the run that is not its child.
 pub(super) fn killed_harness_is_cleaned_up_by(cleaner: &str) {
     let bench = Bench::new();

@@ -1,13 +1,21 @@
 //! `firedrill compare`: tests whether the metrics of two sets of runs differ significantly.
 
-use std::path::{Path, PathBuf};
+mod interleaved;
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use clap::ValueEnum;
 use firedrill_analysis::{
     runs::{Column, Comparison, OutageChange, OutageVerdict, Readings, Scorecard, compare, describe_runs},
-    verdict::analyze,
+    verdict::{RunAnalysis, analyze},
 };
-use firedrill_core::base::{Exit, did_you_mean, expr::Metric};
+use firedrill_core::{
+    base::{Exit, HumanDuration, expr::Metric},
+    history,
+};
 use firedrill_report::{comparison_table, outage_comparison_table};
 
 use crate::{
@@ -15,10 +23,15 @@ use crate::{
     check::{exit_for_truncation, find_runs},
     error::{Ended, OrExit as _, fail},
     output::{note, out, out_json},
+    scheduler::{self, describe_settings},
+    settings::Axis,
 };
 
 const EXAMPLES: &str = "\
 Examples:
+  firedrill compare --run old.yaml new.yaml     run both in turns until the downtime decides, for at most an hour
+  firedrill compare --run etcd-leader-freeze --set system.env.ETCD_ELECTION_TIMEOUT=1000,1300 --jobs auto
+                                                the same for two values of a setting
   firedrill run leader-kill --repeat 10 --out /tmp/before
   firedrill run leader-kill --repeat 10 --out /tmp/after
   firedrill compare /tmp/before /tmp/after      show the medians, difference and verdict for every metric
@@ -43,34 +56,57 @@ Exit codes:
 Two scorecards are compared outage by outage: 6 for a new failure or loss, and 5 if one lacks a result.";
 
 /// Arguments of `compare`.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Args {
-    /// Runs before the change: a run directory, a directory that contains runs, or a scorecard
+    /// Runs before the change: a run directory, a directory that contains runs, or a scorecard. With --run, a scenario
     a: PathBuf,
-    /// Runs after the change
-    b: PathBuf,
+    /// Runs after the change. With --run, a scenario
+    #[arg(required_unless_present = "run")]
+    b: Option<PathBuf>,
+    /// Run both sides in turns, until a sequential test decides
+    #[arg(long, conflicts_with = "mitigation")]
+    run: bool,
+    /// With --run and one scenario: the values of A and of B. A single value applies to both sides
+    #[arg(long, value_name = "PATH=A,B", requires = "run")]
+    set: Vec<Axis>,
+    /// With --run: start no run after this time [default: 1h]
+    #[arg(long = "for", value_name = "DURATION", requires = "run")]
+    time: Option<HumanDuration>,
+    /// With --run: the backend [default: process]
+    #[arg(long, requires = "run")]
+    backend: Option<String>,
+    /// With --run: the output directory; defaults to a new runs/compare-N
+    #[arg(long, value_name = "DIR", requires = "run")]
+    out: Option<PathBuf>,
+    /// Continue the comparison in --out
+    #[arg(long, requires = "out")]
+    resume: bool,
     /// Compare different scenarios: B is A's scenario with a mitigation applied
     #[arg(long)]
     mitigation: bool,
-    /// Compare only this metric, such as `downtime` or `time_to_first_success`; can be repeated
+    /// Compare only this metric, such as `downtime` or `time_to_first_success`; can be repeated, and the first leads
     #[arg(long = "metric", value_name = "NAME")]
-    metrics: Vec<String>,
+    metrics: Vec<Column>,
     /// Exit with 6 if a run of B exceeded a budget, even if runs of A did too; with scorecards, also compare the times
     #[arg(long)]
     strict: bool,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     format: Format,
+    #[command(flatten)]
+    scheduler: scheduler::Options,
 }
 
 impl Args {
     /// Returns the metrics that `--metric` names.
     fn wanted(&self) -> Vec<Metric> {
-        let columns = Column::ALL
-            .iter()
-            .filter(|column| self.metrics.iter().any(|name| name == column.short_name()));
-        columns.map(|column| column.metric).collect()
+        let default = (self.run && self.metrics.is_empty()).then_some(&Column::PRIMARY);
+        self.metrics.iter().chain(default).map(|column| column.metric).collect()
+    }
+
+    fn b(&self) -> &Path {
+        self.b.as_ref().unwrap_or(&self.a)
     }
 }
 
@@ -85,23 +121,19 @@ enum Format {
 }
 
 pub(crate) fn main(args: &Args) -> Ended {
-    let known = || Column::ALL.iter().map(|it| it.short_name());
-    if let Some(unknown) = args
-        .metrics
-        .iter()
-        .find(|name| !known().any(|known| known == name.as_str()))
-    {
-        let hint = did_you_mean(unknown, known());
-        return fail(Exit::Usage, format!("unknown metric `{unknown}`; {hint}"));
+    if args.run {
+        return interleaved::main(args);
+    } else if args.scheduler.is_parallel() || args.scheduler.needs_batch() {
+        return fail(Exit::Usage, "--jobs, --pods, --retries and --timeout need --run");
     }
-    let dirs = [&args.a, &args.b].map(|path| {
+    let dirs = [&*args.a, args.b()].map(|path| {
         let is_card = [catalogue::JSON_FILE, catalogue::HTML_FILE]
             .iter()
             .any(|it| path.ends_with(it));
         if is_card {
             path.with_file_name(".")
         } else {
-            path.clone()
+            path.to_owned()
         }
     });
     if !args.mitigation
@@ -112,7 +144,7 @@ pub(crate) fn main(args: &Args) -> Ended {
     if let [Ok(a), Ok(b)] = dirs.each_ref().map(|it| it.canonicalize())
         && a.starts_with(&b) != b.starts_with(&a)
     {
-        let (a, b) = (args.a.display(), args.b.display());
+        let (a, b) = (args.a.display(), args.b().display());
         let message = format!("one of {a} and {b} contains the other, so its runs would count on both sides; move it");
         return fail(Exit::Usage, message);
     }
@@ -126,30 +158,38 @@ pub(crate) fn main(args: &Args) -> Ended {
             "{} and {} have no metric in common; they must contain runs of the same scenario, or use \
              --mitigation to compare an outage with its mitigation",
             args.a.display(),
-            args.b.display()
+            args.b().display()
         ));
         for remark in &comparison.notes {
             note(&format!("  {remark}"));
         }
-        return Err(Exit::Usage);
+        return if b.violated > 0 {
+            fail(Exit::Violation, "a run of B violated a check")
+        } else {
+            Err(Exit::Usage)
+        };
     }
+    let names = [&*args.a, args.b()].map(|it| it.display().to_string());
+    Ok(Exit::worst([
+        conclude(args, &names, &a, &b, &comparison),
+        exit_a,
+        exit_b,
+    ]))
+}
+
+/// Prints a comparison of the sides with these `names`, and returns its exit code.
+fn conclude(args: &Args, [name_a, name_b]: &[String; 2], a: &Readings, b: &Readings, comparison: &Comparison) -> Exit {
+    let [runs_a, runs_b] = [a, b].map(|it| describe_runs(it.runs.values().sum()));
     match args.format {
-        Format::Human => {
-            let count = |readings: &Readings| describe_runs(readings.runs.values().sum());
-            out(&format!(
-                "A  {}, {}\nB  {}, {}\n\n{}",
-                args.a.display(),
-                count(&a),
-                args.b.display(),
-                count(&b),
-                comparison_table(&comparison)
-            ));
-        }
+        Format::Human => out(&format!(
+            "A  {name_a}, {runs_a}\nB  {name_b}, {runs_b}\n\n{}",
+            comparison_table(comparison)
+        )),
         Format::Json => out_json(&comparison.document()),
     }
-    let (exit, why) = verdict(args, &a, &b, &comparison).unzip();
-    why.as_deref().into_iter().for_each(note);
-    Ok(Exit::worst(exit.into_iter().chain([exit_a, exit_b])))
+    verdict(args, a, b, comparison)
+        .inspect(|it| note(&it.1))
+        .map_or(Exit::Pass, |it| it.0)
 }
 
 /// Returns the exit code and its reason, unless the runs show that B is no worse than A.
@@ -184,6 +224,7 @@ fn why_undecided(args: &Args, a: &Readings, b: &Readings, comparison: &Compariso
         _ if b.excluded + b.inconclusive > 0 => "not every run of B has a verdict",
         _ if a.inconclusive > 0 => "not every run of A has a verdict, so its readings may be too high",
         Some(scenario) => return Some(format!("{scenario} does not have each metric on both sides")),
+        None if args.run && !comparison.is_decided() => "the runs so far do not decide; raise --for and add --resume",
         None if comparison.is_inconclusive() => "there are too few readings; raise --repeat, or choose with --metric",
         None if comparison.may_be_worse() => "a wide interval or a slow run may be a regression; raise --repeat",
         None => return None,
@@ -237,7 +278,7 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
             "A  {}, {}\nB  {}, {}\n\n{}\n{}",
             args.a.display(),
             a.system,
-            args.b.display(),
+            args.b().display(),
             b.system,
             outage_comparison_table(&outages),
             times.map_or(
@@ -255,29 +296,62 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
 /// Analyzes every run at or below `dir` again, so that a change in the analysis does not show up as a change in the
 /// system. A truncated history is left out, because it may end before its outage does; the exit code then says so.
 fn readings(dir: &Path) -> Ended<(Readings, Exit)> {
-    readings_of(find_runs(dir).or_exit(Exit::Usage)?.into_iter().map(|run| (run, None)))
+    let (readings, exit) = readings_of(find_runs(dir).or_exit(Exit::Usage)?.into_iter().map(|run| (run, None)))?;
+    if crate::batch::is_incomplete(dir) {
+        note(&format!(
+            "inconclusive: not every run of the batch in {} has completed",
+            dir.display()
+        ));
+        return Ok((readings, Exit::worst([exit, Exit::Inconclusive])));
+    }
+    Ok((readings, exit))
 }
 
 /// Like [`readings`], for run directories that may each have another name for their scenario.
 fn readings_of(runs: impl Iterator<Item = (PathBuf, Option<String>)>) -> Ended<(Readings, Exit)> {
-    let (mut readings, mut exits) = (Readings::default(), Vec::new());
+    let (mut readings, mut exits, runs) = (Readings::default(), Vec::new(), Vec::from_iter(runs));
+    let settings_of = |run: &Path| {
+        Some(
+            history::Reader::open(&run.join(history::FILE_NAME))
+                .ok()?
+                .header()
+                .plan
+                .settings
+                .clone(),
+        )
+    };
+    // Runs with different settings must not be pooled, or a regression in one setting would be lost among the others.
+    let is_sweep = BTreeSet::from_iter(runs.iter().filter_map(|it| settings_of(&it.0))).len() > 1;
     for (run, name) in runs {
         let analysis = analyze(&run).or_fail_to(format!("analyze {}", run.display()), Exit::Usage)?;
         exits.push(exit_for_truncation(&run, analysis.torn.as_deref()));
-        let mut result = analysis.result;
-        result.scenario = name.unwrap_or(result.scenario);
-        for budget in &result.budgets {
-            let names = budget
-                .exceeded_on
-                .iter()
-                .map(|system| format!("{} on {system}", budget.expr));
-            readings
-                .exceeded
-                .extend(names.map(|name| (result.scenario.clone(), name)));
+        let (mut name, settings) = (
+            name.unwrap_or_else(|| analysis.scenario.clone()),
+            &analysis.history.plan().settings,
+        );
+        if is_sweep && !settings.is_empty() {
+            name = format!("{name} {}", describe_settings(settings));
         }
-        readings.add_run(analysis.torn.is_none().then_some(&result));
+        add_run(&mut readings, analysis, name);
     }
     Ok((readings, Exit::worst(exits)))
+}
+
+/// Adds a run as one of `scenario`.
+fn add_run(readings: &mut Readings, analysis: RunAnalysis, scenario: String) {
+    let mut result = analysis.result;
+    for budget in &result.budgets {
+        let names = budget
+            .exceeded_on
+            .iter()
+            .map(|system| format!("{} on {system}", budget.expr));
+        readings.exceeded.extend(names.map(|name| (scenario.clone(), name)));
+    }
+    // A violation stands even if its run did not complete.
+    let is_excluded = analysis.torn.is_some() || result.completed().is_none();
+    readings.violated += usize::from(is_excluded && result.exits().contains(&Exit::Violation));
+    result.scenario = scenario;
+    readings.add_run(analysis.torn.is_none().then_some(&result));
 }
 
 #[cfg(test)]
@@ -314,11 +388,9 @@ mod tests {
     fn run_compare(a: &Path, b: &Path, metrics: &[&str]) -> Exit {
         main(&Args {
             a: a.to_owned(),
-            b: b.to_owned(),
-            mitigation: false,
-            strict: false,
-            metrics: metrics.iter().map(|name| (*name).to_owned()).collect(),
-            format: Format::Json,
+            b: Some(b.to_owned()),
+            metrics: metrics.iter().map(|name| name.parse().unwrap()).collect(),
+            ..Args::default()
         })
         .unwrap_or_else(|exit| exit)
     }
@@ -350,7 +422,7 @@ mod tests {
         let table = comparison_table(&compare(&before, &slow, &[Metric::Downtime]));
         let line = table
             .lines()
-            .find(|line| line.contains("send downtime"))
+            .find(|line| line.starts_with("  send downtime"))
             .expect("a line");
         assert!(line.contains("+2.0") && line.ends_with("worse"), "{table}");
     }
@@ -383,14 +455,11 @@ mod tests {
             ("downtime", none, [0, 0, 0, 1], false, Some(Exit::Inconclusive)),
             ("all_clear_after_heal", none, none, false, Some(Exit::Inconclusive)),
         ] {
-            let metrics = vec!["downtime".to_owned(), metric.to_owned()];
+            let metrics = vec![Column::PRIMARY, metric.parse().unwrap()];
             let args = Args {
-                a: PathBuf::new(),
-                b: PathBuf::new(),
-                mitigation: false,
                 strict,
                 metrics,
-                format: Format::Json,
+                ..Args::default()
             };
             let comparison = compare(&with(a), &with(b), &args.wanted());
             let exit = verdict(&args, &with(a), &with(b), &comparison).map(|it| it.0);
@@ -420,7 +489,7 @@ mod tests {
         let at = |name: &str| dir.path().join(name);
         runs_in(&at("a"), 1000, 1);
         assert_eq!(run_compare(&at("a"), &at("nowhere"), &[]), Exit::Usage);
-        assert_eq!(run_compare(&at("a"), &at("a"), &["downtme"]), Exit::Usage);
+        assert!("downtme".parse::<Column>().unwrap_err().contains("`downtime`"));
         assert_eq!(run_compare(dir.path(), &at("a"), &[]), Exit::Usage);
         fs::create_dir_all(at("noise")).unwrap();
         fs::write(at("noise").join(FILE_NAME), "noise").unwrap();

@@ -1,0 +1,229 @@
+//! Decides how many runs may share the host, and which of them their neighbours may have disturbed.
+
+use std::collections::VecDeque;
+
+use firedrill_core::base::Exit;
+use procfs::{Current as _, CurrentSI as _, KernelStats, Meminfo};
+
+use super::job::Outcome;
+
+/// The most runs at a time.
+pub(super) const JOBS_MAX: usize = 64;
+/// The share of the processors that `auto` fills. The rest absorbs starts, elections and analyses.
+const BUSY_MAX: f64 = 0.8;
+/// The share that the neighbours of a run may use on average. From 0.65, the analysis of that run sees an overloaded host.
+const NEIGHBOURS_MAX: f64 = 0.53;
+/// The share of the memory that `auto` leaves available.
+const MEMORY_MIN: f64 = 0.2;
+/// How long `auto` watches a new run before it starts another.
+const WATCH_MS: u64 = 2000;
+/// The cost of a run is its average over this time.
+const COST_WINDOW_MS: u64 = 60_000;
+/// After this many undisturbed runs, a limit that was lowered rises by one.
+const CALM_RUNS: usize = 3;
+
+/// The value of `--jobs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Jobs {
+    Auto,
+    AtMost(usize),
+}
+
+impl std::str::FromStr for Jobs {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.parse() {
+            Ok(count @ 1..=JOBS_MAX) => Ok(Self::AtMost(count)),
+            _ if text == "auto" => Ok(Self::Auto),
+            _ => Err(format!("write `auto`, or a number from 1 to {JOBS_MAX}")),
+        }
+    }
+}
+
+/// The state of the whole host, which includes containers and other programs.
+#[derive(Clone, Copy)]
+pub(super) struct Usage {
+    /// Processor time since the host started.
+    busy_ms: u64,
+    has_memory: bool,
+}
+
+impl Usage {
+    pub(super) fn read() -> Option<Self> {
+        let (cpu, memory) = (KernelStats::current().ok()?.total, Meminfo::current().ok()?);
+        let others = [cpu.irq_ms(), cpu.softirq_ms(), cpu.steal_ms()]
+            .into_iter()
+            .flatten()
+            .sum::<u64>();
+        Some(Self {
+            busy_ms: cpu.user_ms() + cpu.nice_ms() + cpu.system_ms() + others,
+            has_memory: memory.mem_available? as f64 >= memory.mem_total as f64 * MEMORY_MIN,
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Sample {
+    at_ms: u64,
+    usage: Usage,
+    /// The time that all runs together had lasted.
+    run_ms: u64,
+}
+
+pub(super) struct Admission {
+    /// What the user allows.
+    pub(super) most: usize,
+    /// What the disturbed runs have left of that.
+    limit: usize,
+    calm_runs: usize,
+    /// The number of processors, if runs are admitted by their cost.
+    processors: Option<f64>,
+    samples: VecDeque<Sample>,
+    last_start_ms: u64,
+}
+
+impl Admission {
+    pub(super) fn new(jobs: Jobs, processors: usize, is_virtual: bool) -> Self {
+        let most = match jobs {
+            Jobs::AtMost(count) => count,
+            // A run in virtual time never waits, so it takes one processor.
+            Jobs::Auto if is_virtual => processors.min(JOBS_MAX),
+            Jobs::Auto => JOBS_MAX,
+        };
+        let processors = (jobs == Jobs::Auto && !is_virtual).then_some(processors as f64);
+        Self {
+            most,
+            limit: most,
+            calm_runs: 0,
+            processors,
+            samples: VecDeque::new(),
+            last_start_ms: 0,
+        }
+    }
+
+    /// Takes the host's state, after a time in which this many runs were `running`.
+    pub(super) fn observe(&mut self, at_ms: u64, usage: Usage, running: usize) {
+        let run_ms = self
+            .samples
+            .back()
+            .map_or(0, |last| last.run_ms + (at_ms - last.at_ms) * running as u64);
+        self.samples.push_back(Sample { at_ms, usage, run_ms });
+        self.samples.retain(|it| it.at_ms + COST_WINDOW_MS >= at_ms);
+    }
+
+    /// Returns whether one more run may start now, and assumes that it does.
+    pub(super) fn admit(&mut self, now_ms: u64, running: usize) -> bool {
+        let has_room = |processors: f64| {
+            now_ms >= self.last_start_ms + WATCH_MS
+                && self.forecast(running).is_some_and(|(busy, cost)| {
+                    busy <= processors * NEIGHBOURS_MAX && busy + cost <= processors * BUSY_MAX
+                })
+        };
+        let is_admitted = running == 0 || (running < self.limit && self.processors.is_none_or(has_room));
+        if is_admitted {
+            self.last_start_ms = now_ms;
+        }
+        is_admitted
+    }
+
+    /// Returns how many processors are busy, and how many a run costs. `None` if that is unknown, or memory is short.
+    fn forecast(&self, running: usize) -> Option<(f64, f64)> {
+        let (first, last) = (
+            self.samples.front()?,
+            self.samples.back().filter(|it| it.usage.has_memory)?,
+        );
+        let recent = self.samples.iter().rfind(|it| it.at_ms + WATCH_MS <= last.at_ms)?;
+        let busy_since = |then: &Sample| last.usage.busy_ms.saturating_sub(then.usage.busy_ms) as f64;
+        let cost = busy_since(first) / (last.run_ms - first.run_ms).max(1) as f64;
+        // Runs cost little while their nodes are down, so a quiet moment makes no room.
+        let busy = (busy_since(recent) / (last.at_ms - recent.at_ms) as f64).max(cost * running as f64);
+        Some((busy, cost))
+    }
+
+    /// Takes note of a run that was disturbed as one of `together`.
+    pub(super) fn on_disturbed(&mut self, together: usize) {
+        (self.limit, self.calm_runs) = (self.limit.min(together - 1), 0);
+    }
+
+    pub(super) fn on_undisturbed(&mut self) {
+        self.calm_runs += 1;
+        if self.calm_runs.is_multiple_of(CALM_RUNS) {
+            self.limit = self.most.min(self.limit + 1);
+        }
+    }
+}
+
+/// Returns whether a busy host may have changed the result of a run.
+///
+/// A failure never is in doubt: the analysis has already withdrawn each one that the host can explain, and repeating any other
+/// could turn a rare bug into a pass.
+pub(super) fn may_be_disturbed(outcome: &Outcome) -> bool {
+    let Some(result) = &outcome.result else { return false };
+    match outcome.exit {
+        // With `--as-expected`, only the verdict is used, and a slow host never causes a pass.
+        Exit::Pass => result.host_was_slow && outcome.job.expected.is_none(),
+        // A node that does not start in time counts as an internal error.
+        Exit::Inconclusive | Exit::Internal => result.host_was_slow || result.blames_host,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_analysis::verdict::RunResult;
+
+    use super::*;
+
+    /// Returns how many runs `auto` starts on two processors, if each costs `cost(second)` processors.
+    fn admitted(has_memory: bool, cost: impl Fn(u64) -> f64) -> usize {
+        let (mut admission, mut running, mut busy_ms) = (Admission::new(Jobs::Auto, 2, false), 0, 0);
+        for second in 0..60 {
+            busy_ms += (1e3 * cost(second) * running as f64) as u64;
+            admission.observe(second * 1000, Usage { busy_ms, has_memory }, running);
+            while admission.admit(second * 1000, running) {
+                running += 1;
+            }
+        }
+        running
+    }
+
+    #[test]
+    fn auto_admits_runs_by_their_cost() {
+        assert_eq!([0.15, 0.5, 0.7, 1.9].map(|cost| admitted(true, |_| cost)), [8, 3, 2, 1]);
+        assert_eq!(
+            admitted(true, |second| if (40..45).contains(&second) { 0.0 } else { 0.5 }),
+            3
+        );
+        assert_eq!(admitted(false, |_| 0.1), 1);
+    }
+
+    #[test]
+    fn disturbance_lowers_the_limit_for_a_while() {
+        let mut admission = Admission::new(Jobs::AtMost(4), 2, false);
+        admission.on_disturbed(4);
+        assert_eq!([2, 3].map(|running| admission.admit(0, running)), [true, false]);
+        (0..9).for_each(|_| admission.on_undisturbed());
+        assert_eq!([3, 4].map(|running| admission.admit(0, running)), [true, false]);
+    }
+
+    #[test]
+    fn failure_is_never_repeated_and_neither_is_a_run_on_a_calm_host() {
+        let is_repeated = |exit, host_was_slow| {
+            let result = RunResult {
+                host_was_slow,
+
+                ..RunResult::default()
+            };
+            let empty = Outcome::new(Default::default(), Default::default(), Default::default());
+            may_be_disturbed(&Outcome {
+                exit,
+                result: Some(result.into()),
+                ..empty
+            })
+        };
+        let exits = [Exit::Pass, Exit::Inconclusive, Exit::Budget, Exit::Violation];
+        assert_eq!(exits.map(|exit| is_repeated(exit, true)), [true, true, false, false]);
+        assert_eq!(exits.map(|exit| is_repeated(exit, false)), [false; 4]);
+    }
+}

@@ -1,0 +1,225 @@
+//! One run that the scheduler is asked for, and what came of it.
+
+use std::path::{Path, PathBuf};
+
+use firedrill::scenario::{LoadedScenario, Settings};
+use firedrill_analysis::{
+    checks::Verdict,
+    verdict::{BudgetVerdict, RunResult, analyze},
+};
+use firedrill_core::base::{
+    Exit,
+    expr::{Expr, Metric, Scope},
+};
+use firedrill_proto::firedrill::v1::RunEnded;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// A run to execute.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Job {
+    /// Identifies the job in its batch, and is the path of its first attempt below the batch's directory.
+    pub(crate) name: String,
+    /// Contents of the scenario file.
+    pub(crate) yaml: String,
+    /// Path of the scenario file, as given.
+    pub(crate) path: String,
+    /// The text to write to `path` when the job starts, if the scenario was generated.
+    pub(crate) generated: Option<String>,
+    /// The scenario's name.
+    pub(crate) scenario: String,
+    pub(crate) settings: Settings,
+    pub(crate) seed: u64,
+    /// The exit code and the violated checks that count as success, with `--as-expected`.
+    pub(crate) expected: Option<(u8, Vec<String>)>,
+}
+
+impl Job {
+    /// Creates the job `SCENARIO/SEED`, or in a sweep `SCENARIO/SETTINGS/SEED`.
+    pub(crate) fn new(loaded: &LoadedScenario, seed: u64) -> Self {
+        let (scenario, settings) = (loaded.scenario.name.to_string(), loaded.scenario.settings.clone());
+        Self {
+            name: match settings.is_empty() {
+                true => format!("{scenario}/{seed}"),
+                false => format!("{scenario}/{}/{seed}", directory_name(&settings)),
+            },
+            yaml: loaded.standalone_text(),
+            path: loaded.path.clone(),
+            scenario,
+            settings,
+            seed,
+            ..Self::default()
+        }
+    }
+
+    /// Identifies what the job runs.
+    pub(super) fn fingerprint(&self) -> String {
+        format!("{:016x}-{}", xxh3_64(self.yaml.as_bytes()), self.seed)
+    }
+}
+
+/// Returns text such as `nodes=3,rate=50/s`.
+pub(crate) fn describe_settings(settings: &Settings) -> String {
+    let each = settings
+        .iter()
+        .map(|(path, value)| format!("{}={value}", path.rsplit('.').next().unwrap_or(path)));
+    Vec::from_iter(each).join(",")
+}
+
+fn directory_name(settings: &Settings) -> String {
+    let text = describe_settings(settings);
+    let safe = |it: char| {
+        if it.is_ascii_alphanumeric() || "=,._-".contains(it) {
+            it
+        } else {
+            '_'
+        }
+    };
+    match String::from_iter(text.chars().map(safe).take(80)) {
+        name if name == text => name,
+        name => format!("{name}-{:06x}", xxh3_64(text.as_bytes()) >> 40),
+    }
+}
+
+pub(super) fn exit_of(ended: &RunEnded) -> Exit {
+    let code = u8::try_from(ended.exit_code).ok();
+    code.and_then(Exit::from_code).unwrap_or(Exit::Internal)
+}
+
+/// A finished run.
+#[derive(Clone, Debug)]
+pub(crate) struct Outcome {
+    pub(crate) job: Job,
+    pub(crate) dir: PathBuf,
+    pub(crate) exit: Exit,
+    /// Why it did not pass.
+    pub(crate) reasons: Vec<String>,
+    /// `None` if the run could not be analyzed.
+    pub(crate) result: Option<Box<RunResult>>,
+    /// The run's last event. Of a run from before a resumption, it has only `run_json`.
+    pub(crate) ended: RunEnded,
+    pub(crate) is_reused: bool,
+}
+
+impl Outcome {
+    pub(crate) fn new(job: Job, dir: PathBuf, ended: RunEnded) -> Self {
+        Self {
+            job,
+            dir,
+            exit: exit_of(&ended),
+            reasons: ended.reasons.clone(),
+            result: serde_json::from_str(&ended.run_json).ok(),
+            ended,
+            is_reused: false,
+        }
+    }
+
+    /// Creates the outcome of a run that did not complete, and will not be repeated.
+    pub(super) fn abandoned(job: Job, dir: PathBuf, exit: Exit, why: String) -> Self {
+        let (exit_code, reasons) = (exit.code().into(), vec![why]);
+        Self::new(
+            job,
+            dir,
+            RunEnded {
+                exit_code,
+                reasons,
+                ..RunEnded::default()
+            },
+        )
+    }
+
+    /// Reads the run in `dir`, if it ran to its end, or had already failed when it was interrupted or killed.
+    pub(crate) fn read(job: &Job, dir: &Path) -> Option<Self> {
+        let written = std::fs::read_to_string(dir.join("run.json")).ok();
+        let was_analyzed = written.is_some();
+        let run_json = written.or_else(|| analyze(dir).ok()?.result.to_json().ok())?;
+        let read = Self::new(
+            job.clone(),
+            dir.to_owned(),
+            RunEnded {
+                run_json,
+                ..RunEnded::default()
+            },
+        );
+        let result = read.result.as_ref()?;
+        Some(Self {
+            exit: result.completed().filter(|_| was_analyzed).or(read.proven_failure())?,
+            reasons: result.reason_texts(),
+            is_reused: true,
+            ..read
+        })
+    }
+
+    /// Returns a failure that the rest of an incomplete run could not have undone, such as a gap that was already too long.
+    pub(super) fn proven_failure(&self) -> Option<Exit> {
+        let result = self.result.as_ref()?;
+        let only_grows =
+            |expr: Expr| expr.holds(0.0) && (expr.metric.scope == Scope::Recovery || expr.metric.id == Metric::Lost);
+        let mut exceeded = result
+            .budgets
+            .iter()
+            .filter(|it| it.verdict == BudgetVerdict::Fail && it.actual.value().is_some());
+        match result.exits().contains(&Exit::Violation) {
+            true => Some(Exit::Violation),
+            false => exceeded
+                .any(|it| it.expr.parse().is_ok_and(only_grows))
+                .then_some(Exit::Budget),
+        }
+    }
+
+    pub(crate) const fn has_failed(&self) -> bool {
+        matches!(self.exit, Exit::Budget | Exit::Violation)
+    }
+
+    pub(crate) fn verdict(&self) -> &'static str {
+        self.result.as_ref().map_or(Verdict::Unknown, |it| it.verdict).as_str()
+    }
+
+    pub(crate) fn duration_ms(&self) -> f64 {
+        self.result.as_ref().map_or(0.0, |it| it.duration_ms)
+    }
+
+    /// Returns how the run differs from [`Job::expected`], which defaults to a pass.
+    pub(crate) fn surprise(&self) -> Option<String> {
+        let (code, checks) = self.job.expected.clone().unwrap_or_default();
+        let Some(result) = self.result.as_ref().filter(|it| it.completed().is_some()) else {
+            return Some(format!("the run did not complete: {}", self.reasons.join("; ")));
+        };
+        if self.exit.code() != code {
+            return Some(format!("exit {}, expected {code}", self.exit.code()));
+        }
+        let violated = result
+            .findings
+            .iter()
+            .filter(|it| it.verdict == Verdict::Fail && it.counterexample.is_some());
+        let missing = checks
+            .iter()
+            .find(|name| !violated.clone().any(|it| it.name == name.as_str()));
+        missing.map(|name| format!("check {name} found no counterexample"))
+    }
+
+    /// Returns what the run contributes to the exit code of its batch.
+    pub(crate) fn exit_of_batch(&self) -> Exit {
+        match self.surprise() {
+            None => Exit::Pass,
+            Some(_) => Exit::worst([self.exit, Exit::Inconclusive]),
+        }
+    }
+
+    /// Removes all files but run.json, which a resumption reads.
+    pub(crate) fn prune(&self) {
+        for path in std::fs::read_dir(&self.dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|it| it.path())
+        {
+            // What cannot be removed costs only space.
+            let _ = match path.file_name().and_then(|it| it.to_str()) {
+                Some("run.json") => continue,
+                Some("logs") => std::fs::remove_dir_all(path),
+                _ => std::fs::remove_file(path),
+            };
+        }
+    }
+}

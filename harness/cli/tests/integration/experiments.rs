@@ -1,0 +1,211 @@
+//! Tests sweeps, threshold searches, shards and interleaved comparisons, in virtual time. The truth is known: the only node is
+//! down for `heal_after`, and serves again within two seconds.
+
+use crate::common::{Bench, assert_output, single_node};
+
+const SWEEP: &str = "--set=steps[0].heal_after=1s,7s";
+
+fn bench() -> Bench {
+    let bench = Bench::new();
+    let yaml = single_node().replace("checks: all", "recovery: [send.worst_gap < 6s]");
+    bench.write("scenario.yaml", yaml.replace("users: 8", "users: 2"));
+    bench
+}
+
+#[track_caller]
+fn run(bench: &Bench, options: &[&str], code: i32, expected: &[&str]) {
+    assert_output(
+        &bench.output(&[&["run", "scenario.yaml", "--backend=sim"], options].concat()),
+        code,
+        expected,
+    );
+}
+
+pub(super) fn sweep_names_the_stage_and_has_the_same_histories_in_parallel() {
+    let bench = bench();
+    let [serial, parallel] = ["1", "2"].map(|jobs| {
+        run(
+            &bench,
+            &[SWEEP, "--jobs", jobs, "--out", jobs],
+            6,
+            &["1 pass", "1 FAIL", "fault +6.00 s"],
+        );
+        let history = bench.output(&["history", &format!("{jobs}/small/heal_after=7s/7")]);
+        Vec::from_iter(
+            String::from_utf8(history.stdout)
+                .unwrap()
+                .lines()
+                .skip(1)
+                .map(str::to_owned),
+        )
+    });
+    assert!(serial.len() > 100 && serial == parallel);
+    assert_eq!(bench.read("2/sweep.csv").lines().count(), 3);
+    assert_eq!(bench.read("2/sweep.html").matches("<a class=\"dot").count(), 2);
+    assert!(
+        bench
+            .read("2/small/heal_after=7s/7/run.json")
+            .contains("--set 'steps[0].heal_after=7s'")
+    );
+    assert_output(&bench.output(&["replay", "2/small/heal_after=7s/7", "--run"]), 6, &[]);
+    assert_output(
+        &bench.output(&["compare", "1", "2"]),
+        5,
+        &["small heal_after=7s send downtime"],
+    );
+}
+
+pub(super) fn wrong_setting_is_refused_before_anything_starts() {
+    let bench = bench();
+    run(&bench, &["--set=steps[0].heal_after=1s,soon"], 3, &["heal_after=soon"]);
+    run(&bench, &["--find=steps[1].heal_after=1s..2s"], 3, &["length is 1"]);
+    run(&bench, &["--set=steps[0].heal_after=1s,1s"], 2, &["requested twice"]);
+    run(
+        &bench,
+        &[SWEEP, "--find=load[0].rate=20/s..40/s"],
+        2,
+        &["varies one setting"],
+    );
+    assert!(!bench.path("runs").exists());
+}
+
+pub(super) fn find_brackets_the_longest_outage_within_the_budget() {
+    let bench = bench();
+    run(&bench, &["--find=steps[0].heal_after=1s..17s", "--out=out"], 0, &[]);
+    let found = &bench.json("out/summary.json")["threshold"];
+    let millis = |key: &str| {
+        found[key]
+            .as_str()
+            .unwrap()
+            .parse::<firedrill::base::HumanDuration>()
+            .unwrap()
+            .as_millis()
+    };
+    assert!(
+        (3500..6000).contains(&millis("passes")) && (4000..=6500).contains(&millis("fails")),
+        "{found}"
+    );
+}
+
+pub(super) fn merge_passes_only_with_every_shard() {
+    let bench = bench();
+    run(&bench, &[SWEEP, "--shard=1/2", "--out=one"], 0, &["1 run, exit 0"]);
+    run(&bench, &[SWEEP, "--shard=2/2", "--out=two"], 6, &["1 run, exit 6"]);
+    run(&bench, &[SWEEP, "--merge", "one", "two"], 6, &["fault +6.00 s"]);
+    run(&bench, &[SWEEP, "--merge", "one"], 5, &["1 of the 2 runs"]);
+    run(&bench, &[SWEEP, "--merge", "one", "one"], 2, &["in two shards"]);
+    run(
+        &bench,
+        &["--set=steps[0].heal_after=1s", "--merge", "one", "two"],
+        2,
+        &["does not ask for"],
+    );
+    assert_output(
+        &bench.output(&["compare", "one", "runs/batch-2"]),
+        5,
+        &["not every run of the batch"],
+    );
+    run(
+        &bench,
+        &[SWEEP, "--shard=1/2", "--out=two", "--resume"],
+        2,
+        &["can only add runs"],
+    );
+    run(
+        &bench,
+        &[SWEEP, "--out=two", "--resume"],
+        6,
+        &["heal_after=7s/7, already finished", "2 runs"],
+    );
+}
+
+pub(super) fn negative_control_must_fail_in_the_expected_way() {
+    let bench = bench();
+    let control = ["--as-expected", "--set=expect.exit=6"];
+    run(&bench, &control, 5, &["exit 0, expected 6"]);
+    run(
+        &bench,
+        &[&control[..], &["--set=steps[0].heal_after=7s"]].concat(),
+        0,
+        &[],
+    );
+    let corrupting = [
+        "--as-expected",
+        "--set=expect.exit=7",
+        "--set=system.inject_bug=corrupt",
+        "--set=load[0].rate=50/s",
+    ];
+    run(
+        &bench,
+        &[&corrupting[..], &["--set=expect.violates=[corrupted]"]].concat(),
+        0,
+        &[],
+    );
+    run(
+        &bench,
+        &[&corrupting[..], &["--set=expect.violates=[node-exit]"]].concat(),
+        7,
+        &["node-exit found no counterexample"],
+    );
+    run(
+        &bench,
+        &[
+            "--as-expected",
+            "--set=expect.exit=5",
+            "--set=steps[0].at=20m",
+            "--timeout=1ms",
+        ],
+        5,
+        &["did not complete"],
+    );
+}
+
+pub(super) fn compare_runs_both_sides_until_it_can_decide() {
+    let bench = bench();
+    let compare = |options: &[&str]| {
+        let command = [
+            "compare",
+            "--run",
+            "scenario.yaml",
+            "--set=steps[0].heal_after=1s,3s",
+            "--backend=sim",
+            "--out=out",
+        ];
+        bench.output(&[&command, options].concat())
+    };
+    assert_output(&compare(&["--for=1ms"]), 5, &["each side needs 6 runs"]);
+    assert_output(
+        &compare(&["--resume"]),
+        6,
+        &["heal_after=3s, 6 runs", "worse: ", "smallest increase"],
+    );
+}
+
+pub(super) fn resume_keeps_a_timeout_and_the_failure_of_a_killed_run() {
+    let bench = bench();
+    let slow = ["--set=steps[0].at=20m", "--out=slow", "--resume"];
+    run(
+        &bench,
+        &[&slow[..], &["--timeout=1ms"]].concat(),
+        5,
+        &["longer than --timeout"],
+    );
+    run(
+        &bench,
+        &[&slow[..], &["--timeout=1h"]].concat(),
+        5,
+        &["already finished"],
+    );
+
+    // A kill leaves neither the end of the run in the journal nor a run.json.
+    run(&bench, &[SWEEP, "--out=killed"], 6, &[]);
+    let journal = bench.read("killed/batch.jsonl");
+    bench.write("killed/batch.jsonl", journal.trim_end());
+    std::fs::remove_file(bench.path("killed/small/heal_after=7s/7/run.json")).unwrap();
+    run(
+        &bench,
+        &[SWEEP, "--out=killed", "--resume"],
+        6,
+        &["heal_after=7s/7, already finished"],
+    );
+}
