@@ -16,6 +16,12 @@ inputs:
   metrics:
     description: The metrics to compare, separated by white space. More of them need more runs. Empty means all.
     default: downtime worst_gap
+  shard:
+    description: The part of the runs that this job does, such as `2/4`. Give each job its own `results`.
+    default: ""
+  merge:
+    description: The directories with the results of all shards, or a pattern for them. The step then runs nothing, and gives the verdict of all runs.
+    default: ""
   results:
     description: The name of the new directory for the results, and of the uploaded artifact.
     default: firedrill-results
@@ -30,6 +36,8 @@ runs:
         PACKAGE: ${{ inputs.package }}
         BASELINE: ${{ inputs.baseline }}
         METRICS: ${{ inputs.metrics }}
+        SHARD: ${{ inputs.shard }}
+        MERGE: ${{ inputs.merge }}
         RESULTS: ${{ inputs.results }}
     - uses: actions/upload-artifact@v4
       if: always()

@@ -23,8 +23,24 @@ ln -s "$out/drills" "$CARGO_TARGET_DIR/firedrill"
 
 step() { printf '\n== %s (at %s s)\n' "$*" "$SECONDS"; }
 
-# scenarios NAME [OPTION]... FILE...: runs scenario files into $out/NAME.
-scenarios() { .ci/scenarios.py "$firedrill" "$out/$1" "${@:2}"; }
+# scenarios NAME [OPTION]... FILE...: runs scenario files into $out/NAME. Each must end as its `expect` section says.
+scenarios() {
+  local timeout=(--timeout 120s)
+  [[ $* != *--timeout* ]] || timeout=()
+  "$firedrill" run --as-expected --retries 2 "${timeout[@]}" --out "$out/$1" "${@:2}"
+}
+
+# last_run NAME SCENARIO: prints the directory of the attempt at SCENARIO that counted in the batch NAME.
+last_run() { printf '%s\n' "$out/$1/$2"/* | sort --version-sort | tail -n 1; }
+
+# Valkey acknowledges a write before a replica has it, so a kill may lose that one write.
+valkey_leader_kill() {
+  for attempt in 1 2 3; do
+    scenarios "valkey-$attempt" scenarios/systems/valkey-leader-kill.yaml && return
+    .ci/lost_last_write.py "$(last_run "valkey-$attempt" valkey-leader-kill)/run.json" || break
+  done
+  return 1
+}
 
 install_tools() {
   docker info >/dev/null || { echo "CI needs a running Docker engine and docker-compose"; return 1; }
@@ -87,7 +103,7 @@ remove_idle_group() {
 simulate() {
   local chat
   mapfile -t chat < <(grep -lE 'kind: messaging|preset: chat' "$@")
-  scenarios sim --backend sim --jobs 2 --timeout 3000 "${chat[@]}"
+  scenarios sim --backend sim --jobs 2 --timeout 3000s "${chat[@]}"
 }
 
 # assert_lacks BACKEND: the README's build has no optional backends, and must say how to get one.
@@ -114,8 +130,9 @@ discard_other_checkouts_build() {
 
 # main_job SEED: runs the README's scenario, then checks and replays its history.
 main_job() {
-  local run=$out/main/whatsapp-2014-vlan
+  local run
   scenarios main --seed "$1" scenarios/outages/whatsapp-2014-vlan.yaml
+  run=$(last_run main whatsapp-2014-vlan)
   .ci/main_job.py "$run"
   "$firedrill" check "$run"
   "$firedrill" replay "$run" >/dev/null

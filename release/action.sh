@@ -4,6 +4,7 @@ set -euo pipefail
 fail() { echo "::error::$2"; exit "$1"; }
 [ ! -e "$RESULTS" ] || fail 2 "$RESULTS exists; set results to a new name"
 [ -z "$BASELINE" ] || [ -d "$BASELINE" ] || fail 2 "the baseline $BASELINE is not a directory; download it in an earlier step"
+[ -z "$BASELINE" ] || [ -z "${SHARD:-}" ] || fail 2 "a shard has only some of the runs; give the baseline to the job that merges"
 if [ -n "$PACKAGE" ]; then
   wheel=$(compgen -G "$PACKAGE" || echo "$PACKAGE")
   [[ $wheel != *$'\n'* ]] || fail 2 "$PACKAGE matches several files; name one wheel"
@@ -14,8 +15,8 @@ fi
 command -v firedrill >/dev/null || fail 4 "firedrill is not in PATH; set package to its wheel"
 
 verdict=0
-# shellcheck disable=SC2086 # both are lists, and may hold patterns
-firedrill run $SCENARIOS $OPTIONS --format github --out "$RESULTS" || verdict=$?
+# shellcheck disable=SC2086 # these are lists, and may hold patterns
+firedrill run $SCENARIOS $OPTIONS ${SHARD:+--shard $SHARD} ${MERGE:+--merge $MERGE} --format github --out "$RESULTS" || verdict=$?
 [ "$verdict" != 0 ] || [ -d "$RESULTS" ] || fail 2 "no scenario ran; check the options"
 [ -n "$BASELINE" ] && [ -d "$RESULTS" ] || exit "$verdict"
 

@@ -63,3 +63,13 @@ def test_action_passes_only_a_run_that_is_shown_to_be_no_worse(script, tmp_path)
     assert "no scenario ran" in script("action.sh", **inputs, OPTIONS="--help", BASELINE="", RESULTS="none").stdout
     summary = (tmp_path / "summary.md").read_text()
     assert summary.count("### Compared") == 5 and "### outage seed 1" in summary
+
+
+def test_action_merges_shards_and_misses_none(script, tmp_path):
+    (tmp_path / "firedrill").symlink_to(os.environ["FIREDRILL_PROGRAM"])
+    (tmp_path / "outage.yaml").write_text(SCENARIO.format(1))
+    inputs = dict(SCENARIOS="*.yaml", PACKAGE="", METRICS="", BASELINE="", OPTIONS="--backend sim --repeat 3", GITHUB_STEP_SUMMARY="summary.md")
+    for shard, status in [(1, 5), (2, 0)]:
+        assert script("action.sh", **inputs, SHARD=f"{shard}/2", RESULTS=f"shard-{shard}").returncode == 0
+        assert script("action.sh", **inputs, MERGE="shard-*", RESULTS=f"merged-{shard}").returncode == status
+    assert "3 runs, exit 0" in (tmp_path / "summary.md").read_text()

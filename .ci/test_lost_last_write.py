@@ -1,8 +1,8 @@
-"""Tests which violation scenarios.py retries. A retry for any other reason would hide lost data."""
+"""Tests which violation CI retries. A retry for any other reason would hide lost data."""
 
 import pytest
 
-from scenarios import lost_only_its_last_write
+from lost_last_write import lost_only_its_last_write
 
 
 @pytest.mark.parametrize(
