@@ -136,6 +136,10 @@ pub(crate) fn logs(analysis: &RunAnalysis, from: Nanos) -> Logs {
 fn shortened(line: &str) -> String {
     let message = log_text::message(line);
     let rest = line.split_once(message).map_or("", |it| it.1);
-    let fields = rest.trim_start_matches(['"', ',']).trim_end_matches('}');
+    let fields = rest
+        .strip_prefix('"')
+        .unwrap_or(rest)
+        .trim_start_matches(',')
+        .trim_end_matches('}');
     cut(format!("{message}  {fields}").trim_end(), LINE_CHARS_MAX)
 }

@@ -16,7 +16,7 @@ use firedrill_core::{
 };
 
 use super::{
-    episode::REACTION,
+    episode::{REACTION, start},
     harness_lag::HarnessLag,
     stage::StageKind,
     status::{TermChange, TermChanges},
@@ -28,6 +28,8 @@ use crate::{
 
 /// The fewest operations that count as a backlog.
 const BACKLOG_MIN: i64 = 5;
+/// A node that is silent about its backlog for longer than this is not shown to work on it.
+const BACKLOG_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The end of a stage.
 #[derive(Clone, Debug)]
@@ -117,6 +119,11 @@ impl<'a> OutageEvidence<'a> {
             ..it.boundary.clone().begun_at(detected)
         }));
         found.sort_by_key(|it| it.at);
+        // A detection after the last election begins another one, whose end is not known.
+        let is_after_election = |it: &LogLine| election.is_some_and(|new| it.since > new.boundary.at);
+        if self.milestones(LogMilestone::Detection).any(is_after_election) {
+            found.iter_mut().for_each(|it| it.latest = it.latest.max(self.until));
+        }
 
         let last = |found: &[Boundary]| found.last().map_or(self.from, |it| it.at);
         if !found.is_empty() {
@@ -142,7 +149,7 @@ impl<'a> OutageEvidence<'a> {
                     .filter(|it| it.at > since),
             );
         }
-        found.extend(self.logged_backlog(last(&found)));
+        found.extend(self.logged_backlog(found.last()));
         // A queue also shrinks when the load ends.
         if self.to < self.history.load_end() {
             found.extend(self.backlog(last(&found)));
@@ -178,7 +185,12 @@ impl<'a> OutageEvidence<'a> {
         }
     }
 
+    /// Returns the lines of the outage that match `milestone`.
     fn milestones(&self, milestone: LogMilestone) -> impl Iterator<Item = &'a LogLine> {
+        self.milestones_of_run(milestone).filter(|it| self.covers(it.at))
+    }
+
+    fn milestones_of_run(&self, milestone: LogMilestone) -> impl Iterator<Item = &'a LogLine> {
         let lines = self.systems().flat_map(|it| &it.clues.milestones);
         let lines = Vec::from_iter(lines.filter(|it| it.milestone == Some(milestone)));
         // A line that a healthy system writes too says nothing about the fault. But nodes do open connections all the time.
@@ -197,7 +209,7 @@ impl<'a> OutageEvidence<'a> {
         let template = |it: &LogLine| log_text::template_id(&it.text);
         let routine = BTreeSet::from_iter(lines.iter().filter(is_routine).map(|it| template(it)));
         let lines = lines.into_iter();
-        lines.filter(move |it| self.covers(it.at) && !routine.contains(&template(it)))
+        lines.filter(move |it| !routine.contains(&template(it)))
     }
 
     /// Returns the earliest time of something that the harness thinks happened no earlier than `since`.
@@ -258,17 +270,62 @@ impl<'a> OutageEvidence<'a> {
 
     /// Returns the first sign that the failure was noticed.
     fn detection(&self, elected: Option<&Elected<'_>>) -> Option<Boundary> {
-        let is_first = |at: Nanos| elected.is_none_or(|it| at <= it.boundary.at);
-        let lines = self.milestones(LogMilestone::Detection).filter(|it| is_first(it.at));
-        let logged = lines
-            .min_by_key(|it| it.at)
-            .map(|line| self.logged(StageKind::Detection, line));
-        logged.or_else(|| {
+        self.logged_detection(elected).or_else(|| {
             // A follower also reports the new term, but only after the election.
             let is_campaign =
                 |it: &&TermChange<'_>| !it.is_leader && elected.is_some_and(|new| it.sample.at < new.boundary.earliest);
             let change = self.term_changes().filter(is_campaign).min_by_key(|it| it.sample.at)?;
-            Some(self.reported(change, &format!("a new term of {} without a leader", change.group)))
+            let boundary = self.reported(change, &format!("a new term of {} without a leader", change.group));
+            let latest = elected
+                .filter(|_| self.has_overlapping_fault())
+                .map(|it| it.boundary.at);
+            Some(Boundary {
+                latest: latest.unwrap_or(boundary.latest),
+                ..boundary
+            })
+        })
+    }
+
+    /// Returns the first `detection` line, with bounds that cover each other line that may be the decisive one.
+    fn logged_detection(&self, elected: Option<&Elected<'_>>) -> Option<Boundary> {
+        let is_in_time = |it: &&LogLine| elected.is_none_or(|new| it.at <= new.boundary.at);
+        let mut lines = Vec::from_iter(self.milestones(LogMilestone::Detection).filter(is_in_time));
+        lines.sort_by_key(|it| it.at);
+        let (first, last) = (*lines.first()?, *lines.last()?);
+        // A node that another fault has cut off campaigns all the time, so the line of the node that won is the better estimate.
+        let is_shared = self.has_overlapping_fault();
+        let is_of_winner = |it: &&&LogLine| elected.is_some_and(|new| (new.system, new.node) == (&it.system, &it.node));
+        let best = lines.iter().find(is_of_winner).filter(|_| is_shared);
+        let has_rounds = self
+            .milestones(LogMilestone::Election)
+            .any(|it| (first.at..last.since).contains(&it.at));
+        let precedes_outage = self
+            .milestones_of_run(LogMilestone::Detection)
+            .any(|it| (start(self.fault)..self.from).contains(&it.at));
+        let boundary = self.logged(StageKind::Detection, best.map_or(first, |it| it));
+        Some(Boundary {
+            earliest: if precedes_outage {
+                self.from
+            } else {
+                self.with_lag(first.since)
+            },
+            latest: if is_shared || has_rounds {
+                last.at
+            } else {
+                boundary.latest
+            },
+            ..boundary
+        })
+    }
+
+    /// Returns whether another fault was active during the outage.
+    fn has_overlapping_fault(&self) -> bool {
+        let mut faults = self.systems().flat_map(|it| self.history.faults_of(&it.name));
+        faults.any(|it| {
+            it.id != self.fault.id
+                && it.bursts == 0
+                && it.effective.is_some_and(|at| at <= self.to)
+                && it.ended().is_none_or(|at| at > self.from)
         })
     }
 
@@ -481,13 +538,40 @@ impl<'a> OutageEvidence<'a> {
         Some(end.minus(self.series.width).max(from))
     }
 
-    /// Returns the last line after `since` in which a node says that it works off a queue.
-    fn logged_backlog(&self, since: Nanos) -> Option<Boundary> {
-        let lines = Vec::from_iter(self.milestones(LogMilestone::Backlog).filter(|it| it.at > since));
+    /// Returns the time after the `previous` boundary in which a node says that it works off a queue.
+    fn logged_backlog(&self, previous: Option<&Boundary>) -> Vec<Boundary> {
+        let mut lines = Vec::from_iter(self.milestones(LogMilestone::Backlog));
+        lines.sort_by_key(|it| it.at);
         let count: i64 = lines.iter().map(|it| it.count.cast_signed()).sum();
-        let last = lines.into_iter().max_by_key(|it| it.at)?;
-        // With no step before it, most of the time may have passed before the work began.
-        (count >= BACKLOG_MIN && since > self.from).then(|| self.logged(StageKind::Backlog, last))
+        let Some(&last) = lines.last().filter(|_| count >= BACKLOG_MIN) else {
+            return Vec::new();
+        };
+        let began = lines.iter().map(|it| self.with_lag(it.since)).min();
+        let backlog = self.logged(StageKind::Backlog, last).begun_at(began);
+        if let Some(previous) = previous.filter(|it| it.at >= last.at) {
+            // The work overlapped the earlier stages, so only the upper limit has it.
+            let Boundary {
+                at, earliest, latest, ..
+            } = *previous;
+            return vec![Boundary {
+                at,
+                earliest,
+                latest,
+                ..backlog
+            }];
+        }
+        let unbroken_since = lines.iter().rev().fold(last.since, |since, it| {
+            if it.at.plus(BACKLOG_PAUSE_MAX) >= since {
+                since.min(it.since)
+            } else {
+                since
+            }
+        });
+        let is_late = unbroken_since > previous.map_or(self.from, |it| it.at).plus(2 * self.series.width);
+        let earliest = self.with_lag(unbroken_since);
+        let unexplained =
+            is_late.then(|| Boundary::seen(StageKind::Unexplained, earliest, unbroken_since, String::new()));
+        unexplained.into_iter().chain([backlog]).collect()
     }
 
     /// Returns the time after `since` in which the number of waiting operations fell steadily from its peak to at most half of it.

@@ -88,8 +88,13 @@ pub(super) const STAGE_METRICS: [(Metric, StageKind); 7] = [
 ];
 
 /// Returns the total length of the `stages` of one kind. The upper limit includes all time that may belong to that kind, so that
-/// missing evidence never meets a budget.
-pub(super) fn total(stages: &[Stage], kind: StageKind, time_to_recover: Measurement) -> Measurement {
+/// missing evidence never meets a budget. Unless `heal_was_needed`, clients that waited for the heal could have used another node.
+pub(super) fn total(
+    stages: &[Stage],
+    kind: StageKind,
+    time_to_recover: Measurement,
+    heal_was_needed: bool,
+) -> Measurement {
     use StageKind::*;
     let Some(whole) = time_to_recover.high() else {
         return if time_to_recover == Measurement::None {
@@ -101,6 +106,7 @@ pub(super) fn total(stages: &[Stage], kind: StageKind, time_to_recover: Measurem
     let has = |kind| stages.iter().any(|it| it.kind == kind);
     let may_hide = |other: StageKind| match kind {
         Unexplained => false,
+        Backoff if other == Fault => !heal_was_needed,
         Backoff | Backlog => other == Unexplained,
         // Without its own evidence, the step may have taken any part of the outage, or may never have happened.
         _ if !has(kind) => other != Served,

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use firedrill_core::{base::Nanos, history::FaultWindow};
 
 use super::{
-    boundaries::{Boundary, OutageEvidence},
+    boundaries::{Boundary, OutageEvidence, heal_was_needed},
     episode::{RUN, start},
     harness_lag::HarnessLag,
     outage::Outage,
@@ -63,8 +63,14 @@ pub(crate) fn add_stages(
             }
             .boundaries()
         });
+        let length = Duration::from_secs_f64(row.stages.last().map_or(0.0, |it| it.to_ms) / 1e3);
+        let heal_was_needed = heal_was_needed(
+            history,
+            fault,
+            fault.effective.unwrap_or_default().plus(length + latency_limit),
+        );
         for (metric, kind) in STAGE_METRICS {
-            let total = total(&row.stages, kind, row.time_to_recover_ms);
+            let total = total(&row.stages, kind, row.time_to_recover_ms, heal_was_needed);
             row.stage_totals_ms.insert(metric, total);
             for whole in fault.parent.as_deref().into_iter().chain([RUN]) {
                 let of_whole: &mut BTreeMap<_, Measurement> = longest.entry((whole.to_owned(), class)).or_default();

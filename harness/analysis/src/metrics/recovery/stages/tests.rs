@@ -72,11 +72,16 @@ fn queue_that_is_worked_off_is_a_backlog_but_a_constant_delay_is_not() {
 }
 
 #[test]
-fn logged_backlog_needs_several_lines_and_ends_at_the_last() {
+fn logged_backlog_needs_several_lines_and_lasts_from_the_first_to_the_last() {
     let lines = [7000, 8000, 8100, 8200, 8300, 8500].map(|ms| (ms, if ms == 7000 { Election } else { Backlog }));
     assert_eq!(
         stages(&lines),
-        [("failover", 20.0), ("backlog", 35.0), ("unexplained", 40.0)]
+        [
+            ("failover", 20.0),
+            ("unexplained", 30.0),
+            ("backlog", 35.0),
+            ("unexplained", 40.0)
+        ]
     );
     assert_eq!(stages(&lines[..5]), [("failover", 20.0), ("unexplained", 40.0)]);
 }
@@ -143,22 +148,82 @@ fn budget_on_a_stage_is_not_met_by_the_evidence_of_something_else() {
     );
 }
 
-/// Returns the verdict on `budget`. The fault is healed at 8.5 s, and a reconnection ends the outage at 9 s.
-fn verdict_with(more: Vec<Event>, budget: &str) -> BudgetVerdict {
-    let script = Script {
-        outages: vec![OutageSpec::ms(5000, 9000, Effect::Refuse)],
+#[test]
+fn budget_on_a_stage_is_not_met_if_the_log_shows_more_of_that_stage() {
+    let backlog = |from: u64, step: u64| (0..6).map(move |index| (from + step * index, Backlog));
+    let two_rounds = vec![(5200, Detection), (5400, Election), (8800, Detection), (9000, Election)];
+    let open_round = vec![
+        (5200, Detection),
+        (5400, Election),
+        (6000, Detection),
+        (9000, Reconnect),
+    ];
+    let hidden = Vec::from_iter(backlog(5500, 600).chain([(5400, Election), (9000, Reconnect)]));
+    let late = Vec::from_iter(backlog(8950, 10).chain([(5400, Election), (5500, Reconnect)]));
+    for (lines, budget) in [
+        (two_rounds, "send.detection_stage < 1s"),
+        (open_round, "send.election_stage < 1s"),
+        (hidden, "send.backlog_stage < 1s"),
+        (late, "send.reconnect_stage < 1s"),
+    ] {
+        let verdict = analysis(Effect::Refuse, &lines, budget).budgets[0].verdict;
+        assert_eq!(verdict, BudgetVerdict::Unknown, "{budget}");
+    }
+}
+
+/// Returns the verdict on `budget` for an outage from 5 s to 9 s, which follows the last of these `faults`.
+fn verdict_after(faults: &[(u64, u64)], lines: Vec<Event>, budget: &str) -> BudgetVerdict {
+    let script = |times: &[(u64, u64)]| Script {
+        outages: Vec::from_iter(times.iter().map(|it| OutageSpec::ms(it.0, it.1, Effect::Refuse))),
         ..Script::default()
     };
-    let earlier = Script {
-        outages: vec![OutageSpec::ms(5000, 8500, Effect::Refuse)],
-        ..Script::default()
-    };
-    let (mut header, mut events) = (script.header(), script.events());
+    let (mut header, mut events) = (script(faults).header(), script(&[(5000, 9000)]).events());
     header.plan.expect.recovery = vec![budget.parse().unwrap()];
     events.retain(|it| !matches!(it, Event::Fault(_) | Event::Process(_)));
-    events.extend(earlier.events().into_iter().filter(|it| matches!(it, Event::Fault(_))));
-    events.extend(more.into_iter().chain([line(9000, "n2", Reconnect)]));
+    events.extend(
+        script(faults)
+            .events()
+            .into_iter()
+            .filter(|it| matches!(it, Event::Fault(_))),
+    );
+    events.extend(lines);
     analyze_events(header, events, None).budgets[0].verdict
+}
+
+#[test]
+fn detection_may_belong_to_another_fault_that_is_still_active() {
+    let lines = || {
+        vec![
+            line(5100, "n3", Detection),
+            line(8900, "n2", Detection),
+            line(9000, "n2", Election),
+        ]
+    };
+    let verdicts = [&[(5000, 11_000)][..], &[(4000, 11_000), (5000, 11_000)]]
+        .map(|faults| verdict_after(faults, lines(), "send.detection_stage < 1s"));
+    assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+}
+
+#[test]
+fn election_may_have_begun_before_a_late_outage() {
+    let verdicts = [&[8800][..], &[4200, 8800]].map(|times| {
+        let lines = times.iter().map(|ms| line(*ms, "n2", Detection));
+        let lines = lines.chain([line(9000, "n2", Election)]).collect();
+        verdict_after(&[(4000, 11_000)], lines, "send.election_stage < 1s")
+    });
+    assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+}
+
+#[test]
+fn wait_for_a_heal_may_be_backoff_if_another_node_was_up() {
+    let verdicts = [Vec::new(), vec![start(0, "spare")]].map(|it| verdict_with(it, "send.backoff_stage < 1s"));
+    assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+}
+
+/// Returns the verdict on `budget`. The fault is healed at 8.5 s, and a reconnection ends the outage at 9 s.
+fn verdict_with(mut more: Vec<Event>, budget: &str) -> BudgetVerdict {
+    more.push(line(9000, "n2", Reconnect));
+    verdict_after(&[(5000, 8500)], more, budget)
 }
 
 #[test]
