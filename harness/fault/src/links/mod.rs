@@ -17,7 +17,10 @@ use firedrill_backend::{
     Backend, BackendError, Direction, Endpoint, LinkId, LinkRule, PROBE_BYTES_MAX, Plane, ProbeResult, SharedBackend,
     Traffic,
 };
-use firedrill_core::base::{Nanos, RunClock, lock, millis};
+use firedrill_core::{
+    base::{Nanos, RunClock, lock, millis},
+    target::split_qualified,
+};
 
 use self::{
     error::{LinkError, ProbeError},
@@ -106,7 +109,8 @@ impl Network {
             let mut part = rules.clone();
             part.retain(|(link, _), _| match &link.from {
                 Endpoint::Node(from) => application.has_node(from) && application.has_node(&link.to),
-                Endpoint::Clients(_) => application.has_node(&link.to),
+                // A dependency's own load is no traffic of the application.
+                Endpoint::Clients(_) => split_qualified(&link.to).is_some_and(|it| it.1 == application.name),
             });
             // A fault that leaves the application's links alone is meant for other systems.
             if !part.is_empty() && part.len() < rules.len() {
@@ -148,6 +152,18 @@ impl Network {
     pub(crate) async fn install(&self, id: &str, rules: &LinkRules, expires: Nanos) -> Result<Evidence, LinkError> {
         self.verify(&self.keyed(rules), self.apply(id, rules, expires).await?)
             .await
+    }
+
+    /// Returns another active fault that drops replies on a link on which fault `id` does.
+    pub(crate) fn rival_reply_drop(&self, id: &str) -> Option<String> {
+        let active = lock(&self.active);
+        let shared = active
+            .values()
+            .filter(|it| it.get(id).is_some_and(|own| own.drop_reply.is_some()));
+        let rival = shared
+            .flatten()
+            .find(|(other, rule)| *other != id && rule.drop_reply.is_some());
+        rival.map(|it| it.0.clone())
     }
 
     /// Applies `rules` as baseline latency for the rest of the run, in addition to any faults.

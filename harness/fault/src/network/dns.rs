@@ -81,11 +81,7 @@ impl Injector for Dns {
             );
             return Ok(fault.nodes().seen_now("no lookup affected".to_owned()));
         }
-        // A name without a system is that of the harness's own clients.
-        let has_met = |application: &crate::Application| {
-            hits.keys()
-                .any(|host| target::split_qualified(host).is_none() || application.has_node(host))
-        };
+        let has_met = |application: &crate::Application| hits.keys().any(|host| application.has_node(host));
         if let Some(system) = fault.shared.dependents().find(|it| !has_met(it)).map(|it| &it.name) {
             fault.record_inconclusive(&format!(
                 "had no effect on `{system}`, which did not look the names up; use them as host names, and overlap the fault with one \

@@ -19,7 +19,13 @@ impl Injector for SetRules {
 
     async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
         let installed = fault.network().install(fault.id(), &self.0, fault.state.expires);
-        Ok(Injected::Active(installed.await?))
+        let evidence = installed.await?;
+        if let Some(other) = fault.network().rival_reply_drop(fault.id()) {
+            fault.record_inconclusive(&format!(
+                "overlaps {other}, but a link takes only one `drop_reply` at a time; start it after that fault's heal"
+            ));
+        }
+        Ok(Injected::Active(evidence))
     }
 
     async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {

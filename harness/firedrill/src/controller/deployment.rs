@@ -324,24 +324,41 @@ impl Deployment {
             .collect()
     }
 
-    /// Describes each node that is restarting, or whose readiness command fails. No load would show that of a worker.
-    pub(super) async fn unready(&self) -> Result<Vec<String>, Halt> {
+    /// Describes each node that is restarting, or whose readiness command fails. Unless the system `may_get_load`, which would show a
+    /// broken node, this also repeats a probe of a port.
+    pub(super) async fn unready(&self, may_get_load: bool) -> Result<Vec<String>, Halt> {
         let mut unready = self.restarting();
-        let has_command = self.spec.command().is_some_and(|it| !it.ready_command().is_empty());
-        for node in self.backend.running().iter().filter(|_| has_command) {
-            if let Ready::Command(process) = self.system.node_spec(node)?.ready {
-                let (name, process, timeout) = ("ready", *process, READY_AGAIN_TIMEOUT);
-                let result = self
-                    .backend
-                    .commands()?
-                    .exec(&ExecSpec { name, process, timeout })
-                    .await;
-                unready.extend(
-                    result
+        let is_probed = self
+            .spec
+            .command()
+            .is_some_and(|it| !may_get_load || !it.ready_command().is_empty());
+        for node in self.backend.running().iter().filter(|_| is_probed) {
+            let timeout = READY_AGAIN_TIMEOUT;
+            let problem = match self.system.node_spec(node)?.ready {
+                Ready::Command(process) => {
+                    let command = ExecSpec {
+                        name: "ready",
+                        process: *process,
+                        timeout,
+                    };
+                    self.backend
+                        .commands()?
+                        .exec(&command)
+                        .await
                         .err()
-                        .map(|error| format!("{node} of {} is not ready: {error}", self.name())),
-                );
-            }
+                        .map(|it| it.to_string())
+                }
+                Ready::Check(check) => check.attempt().await.err().map(|it| it.to_string()),
+                Ready::Tcp(address) => {
+                    let exposed = self.backend.network()?.expose(node, address).await?;
+                    match tokio::time::timeout(timeout, backend::dial(exposed)).await {
+                        Ok(connected) => connected.err().map(|it| it.to_string()),
+                        Err(_) => Some(format!("no connection within {timeout:?}")),
+                    }
+                }
+                Ready::Line(_) | Ready::Log(_) | Ready::Started => None,
+            };
+            unready.extend(problem.map(|it| format!("{node} of {} is not ready: {it}", self.name())));
         }
         Ok(unready)
     }

@@ -85,8 +85,12 @@ impl Run {
     async fn check_nodes_and_names(&mut self) -> Result<(), Halt> {
         let deadline = self.clock.now().plus(READY_AGAIN_TIMEOUT);
         for index in 0..self.deployments.len() {
+            let may_get_load = plan::may_get_load(&self.plan, self.deployments[index].name());
             let unready = loop {
-                let unready = self.channels.unless_stopped(self.deployments[index].unready()).await?;
+                let unready = self
+                    .channels
+                    .unless_stopped(self.deployments[index].unready(may_get_load))
+                    .await?;
                 if unready.is_empty() || self.clock.now() >= deadline {
                     break unready;
                 }
@@ -114,9 +118,7 @@ impl Run {
                         .systems
                         .iter()
                         .any(|it| it.depends_on.iter().any(|it| it == name));
-                    let may_get_load = plan::entry_system(&self.plan) == Some(name)
-                        || self.plan.loads.iter().any(|it| it.system == *name);
-                    if is_dependency || !may_get_load {
+                    if is_dependency || !plan::may_get_load(&self.plan, name) {
                         deployment.await_usable().await?;
                     }
                 }

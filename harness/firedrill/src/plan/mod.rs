@@ -14,7 +14,7 @@ mod table;
 pub use error::PlanError;
 pub use firedrill_core::plan::{RecordedPlan, Start};
 pub use model::{Plan, StepPlan, YamlError, default_namespace, record, to_yaml};
-pub(crate) use model::{applications, entry_system, on_shared_network};
+pub(crate) use model::{applications, entry_system, may_get_load, on_shared_network};
 pub(crate) use model::{runs_processes, shifts_clocks};
 pub(crate) use planner::check_manual_fault;
 pub use planner::plan;

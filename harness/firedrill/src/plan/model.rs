@@ -107,16 +107,20 @@ pub(crate) fn on_shared_network(plan: &Plan) -> Vec<(&SystemSpec, &CommandSpec)>
     }
 }
 
-/// Returns the systems that have a load, or may get one from their caller.
+/// Returns whether the system `name` has a load, or may get one from its caller.
+pub(crate) fn may_get_load(plan: &Plan, name: &str) -> bool {
+    entry_system(plan) == Some(name) || plan.loads.iter().any(|it| it.system == name)
+}
+
+/// Returns the systems that [may get a load](may_get_load).
 pub(crate) fn applications(plan: &Plan) -> Vec<firedrill_fault::Application> {
-    let has_load = |name: &str| entry_system(plan) == Some(name) || plan.loads.iter().any(|it| it.system == name);
     let application = |it: &SystemSpec| firedrill_fault::Application {
         name: it.name.clone(),
         depends_on: it.depends_on.clone(),
     };
     plan.systems
         .iter()
-        .filter(|it| has_load(&it.name))
+        .filter(|it| may_get_load(plan, &it.name))
         .map(application)
         .collect()
 }

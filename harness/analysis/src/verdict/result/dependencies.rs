@@ -104,7 +104,14 @@ pub(super) fn recoveries(history: &History, rows: &[Row]) -> Vec<DependencyRecov
                 let (measured_by, dependency_ms) = (by_clients.map(|it| (RecoverySign::Clients, it)))
                     .or_else(by_leader)
                     .unwrap_or((RecoverySign::Heal, by_heal));
-                let added_ms = added(system_ms, dependency_ms);
+                // The system may have been waiting for the heal of another fault.
+                let after = |time: Measurement| effective.as_millis_f64() + time.value().unwrap_or(0.0);
+                let is_shared = history.own_and_dependency_faults(system).any(|it| {
+                    it.id != fault.id
+                        && it.effective.is_some_and(|at| at.as_millis_f64() < after(system_ms))
+                        && it.ended().is_none_or(|at| at.as_millis_f64() > after(dependency_ms))
+                });
+                let added_ms = added(system_ms, dependency_ms, is_shared);
                 let times = [
                     ("dependency_ms", dependency_ms),
                     ("system_ms", system_ms),
@@ -187,7 +194,8 @@ fn new_leader(history: &History, system: &SystemView, fault: &FaultWindow, effec
     ))
 }
 
-fn added(system: Measurement, dependency: Measurement) -> Measurement {
+/// If the outage `is_shared` with another fault, the system may have added nothing.
+fn added(system: Measurement, dependency: Measurement, is_shared: bool) -> Measurement {
     let parts = |it: Measurement| match it {
         Measurement::None => Some((0.0, 0.0, 0.0)),
         _ => Some((it.value()?, it.low()?, it.high()?)),
@@ -195,7 +203,7 @@ fn added(system: Measurement, dependency: Measurement) -> Measurement {
     match (parts(system), parts(dependency)) {
         (Some(own), Some(other)) => {
             let [value, low, high] = [own.0 - other.0, own.1 - other.2, own.2 - other.1].map(|it| it.max(0.0));
-            Measurement::interval(value, value - low, high - value)
+            Measurement::interval(value, if is_shared { value } else { value - low }, high - value)
         }
         (None, Some(_)) => system,
         _ => Measurement::Unresolved,

@@ -181,6 +181,57 @@ pub(super) fn traffic_of_a_worker_does_not_show_that_a_fault_reached_the_applica
     }
 }
 
+pub(super) fn load_on_a_dependency_does_not_show_that_a_fault_reached_the_application() {
+    let steps = json!([{ "at": "0s", "isolate": { "target": "db.n2", "plane": "client" }, "heal_after": "500ms" }]);
+    let (bench, mut scenario) = (Bench::new(), scenario("{db.n1.address:client}", steps));
+    scenario["systems"]["db"]["client"] = "http".into();
+    let own = json!({ "system": "db", "request": { "path": "/healthz" }, "rate": "50/s" });
+    scenario["load"].as_array_mut().unwrap().push(own);
+    assert_output(
+        &run(&bench, &scenario),
+        5,
+        &["of `main` and its dependencies had no effect"],
+    );
+}
+
+pub(super) fn two_reply_drops_on_one_link_are_inconclusive() {
+    let step = |request| json!({ "at": "0s", "drop_reply": { "from": "main", "to": "db", "request": request }, "heal_after": "1s" });
+    let scenario = scenario("{db.n1.address:client}", json!([step("PUT"), step("NEVER")]));
+    assert_output(&run(&Bench::new(), &scenario), 5, &["only one `drop_reply` at a time"]);
+}
+
+pub(super) fn application_is_not_blamed_for_the_time_of_another_fault() {
+    let steps = json!([
+        { "at": "0s", "kill": "db.n2", "heal_after": "300ms" },
+        { "at": "0s", "partition": { "groups": ["main", "db.n1"] }, "heal_after": "2s" },
+    ]);
+    let bench = Bench::new();
+    run(&bench, &scenario("{db.n1.address:client}", steps));
+    let found = &bench.json("out/run.json")["dependencies"][0];
+    assert_eq!(found["intervals_ms"]["added_ms"][0], 0.0, "{found}");
+}
+
+/// The server of the worker ends, and the shell around it stays.
+pub(super) fn worker_whose_port_has_closed_never_passes() {
+    for ready in [json!({ "tcp": "client" }), json!({ "http": "/healthz" })] {
+        let stop = json!({ "on": "worker.n1", "command": ["touch", "stop"] });
+        let (bench, mut scenario) = (
+            Bench::new(),
+            scenario("{db.n1.address:client}", json!([{ "at": "0s", "exec": stop }])),
+        );
+        let script = r#""$@" & until rm stop 2>/dev/null; do sleep 0.05; done; kill -9 $!; sleep 100"#;
+        let command = Vec::from_iter(
+            ["sh", "-c", script, "sh"]
+                .map(str::to_owned)
+                .into_iter()
+                .chain(store_command()),
+        );
+        scenario["systems"]["worker"] =
+            json!({ "kind": "command", "nodes": 1, "command": command, "env": { ROLE: "store" }, "ready": ready });
+        assert_output(&run(&bench, &scenario), 5, &["n1 of worker is not ready"]);
+    }
+}
+
 pub(super) fn worker_that_exits_with_status_0_is_reported_and_may_be_restarted() {
     for (restart, code, starts) in [("never", 7, 1), ("on_exit", 0, 2)] {
         let stop = json!({ "on": "worker.n1", "command": ["sh", "-c", "sleep 0.7; touch stop"] });

@@ -215,6 +215,10 @@ pub(crate) fn tests() -> Vec<Test> {
     add!([], applications:
         worker_that_exits_with_status_0_is_reported_and_may_be_restarted,
         worker_that_does_not_work_again_never_passes,
+        worker_whose_port_has_closed_never_passes,
+        load_on_a_dependency_does_not_show_that_a_fault_reached_the_application,
+        two_reply_drops_on_one_link_are_inconclusive,
+        application_is_not_blamed_for_the_time_of_another_fault,
         drill_starts_a_dependency_and_kills_it);
     add!([Namespaces], explanations: faults_by_hand_get_a_verdict_and_become_a_scenario, nothing_outlives_a_killed_controller);
     add!([Namespaces], missed_faults: namespaces_cut_connections_to_learnt_addresses);
