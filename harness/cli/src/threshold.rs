@@ -57,7 +57,10 @@ impl std::str::FromStr for Search {
             )
         });
         let (low, high, unit) = match ends.map(str::parse::<HumanDuration>) {
-            [Ok(low), Ok(high)] => (low.as_millis(), high.as_millis(), Unit::Milliseconds),
+            // A program has its own units. For example, `100m` may be megabytes.
+            [Ok(low), Ok(high)] if !path.contains(".env.") && !path.contains("command[") => {
+                (low.as_millis(), high.as_millis(), Unit::Milliseconds)
+            }
             _ if suffix != other => return Err(USAGE),
             _ => {
                 let digits = |it: &str| it.split_once('.').map_or(0, |it| it.1.len().min(9) as u8);
@@ -266,6 +269,8 @@ mod tests {
         assert_finds("0..32", 0..0, 0..0, "no run failed", Exit::Pass);
         assert_finds("0..32", 0..0, 30..99, "no verdict at 32", Exit::Inconclusive);
         assert_finds("0..32", 30..99, 8..9, "no verdict at 8", Exit::Inconclusive);
+        let size: Search = "system.env.SIZE=100m..500m".parse().unwrap();
+        assert_eq!(size.text(size.next_values()[1]), "200m");
         for invalid in ["x=1", "x=2..1", "x=1s..2/s", "x=a..b"] {
             assert!(invalid.parse::<Search>().is_err(), "{invalid}");
         }

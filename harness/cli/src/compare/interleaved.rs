@@ -46,12 +46,18 @@ pub(super) fn main(args: &Args) -> Ended {
         .iter()
         .try_for_each(|it| scenarios::check_runnable(it, backend, args.scheduler.is_local(backend)))?;
     let root = batch::directory(args.out.as_deref(), "compare")?;
+    // With other metrics or seeds, a resumption could decide without some of the finished runs.
+    let metrics = Vec::from_iter(args.wanted().iter().map(|it| it.name())).join(",");
+    let command = format!(
+        "compare --metric {metrics} --seed {}",
+        sides[0].scenario.seed.unwrap_or(1)
+    );
     runtime::try_block_on(async {
         let mut scheduler = Scheduler::open(
             &args.scheduler,
             RunOptions::silent(backend),
             &root,
-            "compare",
+            &command,
             args.resume,
         )?;
         let mut readings = [Readings::default(), Readings::default()];
@@ -123,7 +129,11 @@ async fn run(
         if comparison.is_decided() || comparison.metrics.is_empty() {
             break;
         }
-        note(&format!("undecided after {runs} runs on each side"));
+        let remark = match readings.iter().any(|it| it.inconclusive > 0) {
+            true => "; a run had no verdict, so B can be shown to be worse, but cannot pass",
+            false => "",
+        };
+        note(&format!("undecided after {runs} runs on each side{remark}"));
     }
     Ok(last)
 }

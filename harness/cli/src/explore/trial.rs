@@ -6,11 +6,7 @@ use std::{
     path::PathBuf,
 };
 
-use firedrill::analysis::{
-    checks::Verdict,
-    metrics::{Measurement, recovery::Row},
-    verdict::BudgetVerdict,
-};
+use firedrill::analysis::{checks::Verdict, verdict::BudgetVerdict};
 use firedrill_core::{base::Exit, history::HarnessKind};
 
 use super::schedule::Schedule;
@@ -44,6 +40,7 @@ pub(super) struct Trial {
     pub(super) no_verdict: Option<String>,
     /// The lower limit of its longest time from a heal to full recovery.
     pub(super) recovery_ms: Option<f64>,
+    /// Whether the system was not back at the end, or the run was cut off before that could be seen.
     pub(super) never_recovered: bool,
     /// Whether it has no verdict, and one of its faults met none of the system's traffic.
     pub(super) missed_traffic: bool,
@@ -88,19 +85,12 @@ impl Trial {
         let times = rows.iter().flat_map(|row| {
             ["time_to_full_recovery_ms", "time_to_recover_after_heal_ms"].map(|it| row.intervals_ms.get(it))
         });
-        let is_stuck = |row: &Row| {
-            [
-                row.time_to_recover_ms,
-                row.time_to_full_recovery_ms,
-                row.replica_catch_up_ms,
-            ]
-            .contains(&Measurement::Never)
-        };
         Self {
             no_verdict: (exit != Exit::Pass && failures.is_empty()).then(|| outcome.reasons.join("\n")),
             took_ms: outcome.duration_ms() as u64,
             recovery_ms: times.flatten().map(|[low, _]| low.max(0.0).round()).reduce(f64::max),
-            never_recovered: exit != Exit::Pass && rows.iter().any(|row| row.is_summary() && is_stuck(row)),
+            // A time limit ends just those runs in which the system does not come back.
+            never_recovered: outcome.never_recovered() || outcome.result.is_none(),
             failures,
             ..Self::default()
         }

@@ -157,10 +157,11 @@ impl Admission {
 /// Returns whether a busy host may have changed the result of a run.
 ///
 /// A failure never is in doubt: the analysis has already withdrawn each one that the host can explain, and repeating any other
-/// could turn a rare bug into a pass.
+/// could turn a rare bug into a pass. For the same reason, a crash and an outage without an end stand.
 pub(super) fn may_be_disturbed(outcome: &Outcome) -> bool {
     let Some(result) = &outcome.result else { return false };
     match outcome.exit {
+        _ if outcome.has_crashed() || outcome.never_recovered() => false,
         // With `--as-expected`, only the verdict is used, and a slow host never causes a pass.
         Exit::Pass => result.host_was_slow && outcome.job.expected.is_none(),
         // A node that does not start in time counts as an internal error.
@@ -171,7 +172,10 @@ pub(super) fn may_be_disturbed(outcome: &Outcome) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use firedrill_analysis::verdict::RunResult;
+    use firedrill_analysis::{
+        metrics::{Measurement, recovery::Row},
+        verdict::RunResult,
+    };
 
     use super::*;
 
@@ -212,7 +216,6 @@ mod tests {
         let is_repeated = |exit, host_was_slow| {
             let result = RunResult {
                 host_was_slow,
-
                 ..RunResult::default()
             };
             let empty = Outcome::new(Default::default(), Default::default(), Default::default());
@@ -225,5 +228,37 @@ mod tests {
         let exits = [Exit::Pass, Exit::Inconclusive, Exit::Budget, Exit::Violation];
         assert_eq!(exits.map(|exit| is_repeated(exit, true)), [true, true, false, false]);
         assert_eq!(exits.map(|exit| is_repeated(exit, false)), [false; 4]);
+    }
+
+    #[test]
+    fn crash_and_outage_without_an_end_are_not_blamed_on_neighbours() {
+        let exit = serde_json::json!([{ "system": "main", "node": "n1", "at_ms": 1.0, "how": "exit 3" }]);
+        let crashed = RunResult {
+            exits: serde_json::from_value(exit).unwrap(),
+            ..RunResult::default()
+        };
+        let row = Row {
+            fault: "run".to_owned(),
+            group: "all".to_owned(),
+            time_to_recover_ms: Measurement::Never,
+            ..Row::default()
+        };
+        let stuck = RunResult {
+            rows: vec![row],
+            ..RunResult::default()
+        };
+        for result in [crashed, stuck] {
+            assert!(!may_be_disturbed(&Outcome {
+                exit: Exit::Inconclusive,
+                result: Some(
+                    RunResult {
+                        host_was_slow: true,
+                        ..result
+                    }
+                    .into()
+                ),
+                ..Outcome::new(Default::default(), Default::default(), Default::default())
+            }));
+        }
     }
 }

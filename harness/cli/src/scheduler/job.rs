@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use firedrill::scenario::{LoadedScenario, Settings};
 use firedrill_analysis::{
     checks::Verdict,
+    metrics::{Measurement, recovery::Row},
     verdict::{BudgetVerdict, RunResult, analyze},
 };
 use firedrill_core::base::{
@@ -169,6 +170,25 @@ impl Outcome {
 
     pub(crate) const fn has_failed(&self) -> bool {
         matches!(self.exit, Exit::Budget | Exit::Violation)
+    }
+
+    /// Returns whether the run did not pass, and its system was still not back at the end.
+    pub(crate) fn never_recovered(&self) -> bool {
+        let is_stuck = |row: &Row| {
+            [
+                row.time_to_recover_ms,
+                row.time_to_full_recovery_ms,
+                row.replica_catch_up_ms,
+            ]
+            .contains(&Measurement::Never)
+        };
+        let mut rows = self.result.iter().flat_map(|it| &it.rows);
+        self.exit != Exit::Pass && rows.any(|row| row.is_summary() && is_stuck(row))
+    }
+
+    /// Returns whether the run did not pass, and one of its nodes exited by itself.
+    pub(super) fn has_crashed(&self) -> bool {
+        self.exit != Exit::Pass && self.result.as_ref().is_some_and(|it| !it.exits.is_empty())
     }
 
     pub(crate) fn verdict(&self) -> &'static str {

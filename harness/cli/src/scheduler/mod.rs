@@ -527,6 +527,9 @@ impl<'a> Scheduler<'a> {
         }
         if outcome.result.as_ref().is_some_and(|it| it.completed().is_some()) {
             self.journal.record(&task.job, State::Counted, self.elapsed_ms())?;
+        } else if outcome.exit == Exit::Internal && outcome.has_crashed() {
+            // A resumption must not give a node that crashed at its start a second chance.
+            return self.abandon(outcome);
         }
         if outcome.exit == Exit::HealFailed {
             self.stop(

@@ -179,6 +179,11 @@ pub(super) fn compare_runs_both_sides_until_it_can_decide() {
         6,
         &["heal_after=3s, 6 runs", "worse: ", "smallest increase"],
     );
+    assert_output(
+        &compare(&["--resume", "--metric=relapses"]),
+        2,
+        &["holds another batch"],
+    );
 }
 
 pub(super) fn resume_keeps_a_timeout_and_the_failure_of_a_killed_run() {
@@ -208,4 +213,16 @@ pub(super) fn resume_keeps_a_timeout_and_the_failure_of_a_killed_run() {
         6,
         &["heal_after=7s/7, already finished"],
     );
+}
+
+pub(super) fn resume_keeps_a_crash_at_the_start() {
+    let bench = Bench::new();
+    let system = "{ kind: command, nodes: 1, command: [sh, -c, exit 3], ready: { tcp: client }, client: http }";
+    let yaml =
+        format!("version: 2\nname: x\ndescription: X.\nsystem: {system}\nload: [{{ request: {{}}, rate: 20/s }}]");
+    bench.write("scenario.yaml", yaml);
+    for expected in ["exit 3", "already finished"] {
+        let output = bench.output(&["run", "scenario.yaml", "--repeat=2", "--out=out", "--resume"]);
+        assert_output(&output, 1, &[expected]);
+    }
 }

@@ -14,7 +14,7 @@ fn lead(metric: &MetricComparison) -> Option<String> {
             let share = share(least).map(|it| format!(" ({it:.0} % of A)")).unwrap_or_default();
             format!(
                 "the smallest increase that these runs could show is {}{share}",
-                unit.human(least)
+                unit.human(least.ceil())
             )
         },
     );
