@@ -127,7 +127,22 @@ impl Run {
             .await
     }
 
+    /// Lets the health gates of a dependency without a load of its own judge by the load of the application.
+    fn share_load_statistics(&mut self) {
+        for application in plan::applications(&self.plan) {
+            let loaded = self.deployments.iter().find(|it| it.name() == application.name);
+            let Some(stats) = loaded.map(|it| it.workload.stats()) else {
+                continue;
+            };
+            let is_used = |it: &&mut Deployment| application.depends_on.iter().any(|name| name == it.name());
+            for dependency in self.deployments.iter_mut().filter(is_used) {
+                dependency.engine = dependency.engine.clone().with_workload_stats(stats.clone());
+            }
+        }
+    }
+
     pub(super) async fn prepare_load(&mut self) -> Result<(), Halt> {
+        self.share_load_statistics();
         self.channels
             .unless_stopped(async {
                 for deployment in &mut self.deployments {

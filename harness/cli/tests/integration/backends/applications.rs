@@ -194,6 +194,18 @@ pub(super) fn load_on_a_dependency_does_not_show_that_a_fault_reached_the_applic
     );
 }
 
+pub(super) fn health_gate_of_a_dependency_judges_by_the_load_of_the_application() {
+    for (required, outcome) in [
+        ("request.success >= 99%", "completed"),
+        ("request.success < 1%", "stopped"),
+    ] {
+        let gate = json!({ "health": { "require": [required], "for": "500ms", "timeout": "4s" } });
+        let restart = json!({ "gate": gate, "expect_outcome": outcome });
+        let steps = json!([{ "at": "0s", "system": "db", "rolling_restart": restart }]);
+        assert_output(&run(&Bench::new(), &scenario("{db.n1.address:client}", steps)), 0, &[]);
+    }
+}
+
 pub(super) fn two_reply_drops_on_one_link_are_inconclusive() {
     let step = |request| json!({ "at": "0s", "drop_reply": { "from": "main", "to": "db", "request": request }, "heal_after": "1s" });
     let scenario = scenario("{db.n1.address:client}", json!([step("PUT"), step("NEVER")]));

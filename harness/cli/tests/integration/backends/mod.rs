@@ -217,6 +217,7 @@ pub(crate) fn tests() -> Vec<Test> {
         worker_that_does_not_work_again_never_passes,
         worker_whose_port_has_closed_never_passes,
         load_on_a_dependency_does_not_show_that_a_fault_reached_the_application,
+        health_gate_of_a_dependency_judges_by_the_load_of_the_application,
         two_reply_drops_on_one_link_are_inconclusive,
         application_is_not_blamed_for_the_time_of_another_fault,
         drill_starts_a_dependency_and_kills_it);
