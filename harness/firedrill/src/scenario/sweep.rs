@@ -191,7 +191,7 @@ mod tests {
             format!(
                 "{} {}",
                 again["load"][0]["put"]["keys"],
-                again["system"]["env"]["VERSION"].as_str().unwrap()
+                again["system"]["env"]["VERSION"].to_string().trim_matches('"')
             )
         });
         assert_eq!(Vec::from_iter(seen), ["2 1.10", "2 7", "3 1.10", "3 7"]);
