@@ -145,6 +145,8 @@ fn choose(args: &Args) -> Result<Vec<Cell>, NoSuchCell> {
 }
 
 /// Runs the cells, and each inconclusive one again with the next seed. Returns the last outcome of each cell.
+///
+/// A cell that never recovered is not repeated, because another seed could hide a rare hang.
 async fn run(args: &Args, scheduler: &mut Scheduler<'_>, jobs: Vec<Job>) -> Ended<BTreeMap<String, Outcome>> {
     let width = jobs.iter().map(|it| it.scenario.len()).max().unwrap_or(0);
     // A busy machine cannot disturb a run in virtual time.
@@ -167,7 +169,7 @@ async fn run(args: &Args, scheduler: &mut Scheduler<'_>, jobs: Vec<Job>) -> Ende
         note(&format!("{} ({})", line(&outcome, width), scheduler.progress()));
         if run.exit == Exit::Pass && !args.keep {
             run.prune();
-        } else if !outcome.is_conclusive() && !is_virtual && outcome.tries < ATTEMPTS_MAX {
+        } else if !outcome.is_conclusive() && !run.never_recovered() && !is_virtual && outcome.tries < ATTEMPTS_MAX {
             let seed = run.job.seed.wrapping_add(1);
             scheduler.submit(Job {
                 name: format!("{cell}/{seed}"),
