@@ -20,8 +20,10 @@ use crate::{
 
 /// The fewest operations that count as a backlog.
 const BACKLOG_MIN: i64 = 5;
-/// A node that is silent about its backlog for longer than this is not shown to work on it.
+/// A node that is silent about its backlog for longer than this may have stopped working on it.
 const BACKLOG_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A longer pause still counts as backlog if the lines span this many such pauses. The bounds then cover both readings.
+const BACKLOG_SPAN_IN_PAUSES: u32 = 4;
 
 impl<'a> OutageEvidence<'a> {
     /// Returns when the last node that connects to a dependency after `since` did so for the first time.
@@ -173,17 +175,25 @@ impl<'a> OutageEvidence<'a> {
                 ..backlog
             }];
         }
-        let unbroken_since = lines.iter().rev().fold(last.since, |since, it| {
-            if it.at.plus(BACKLOG_PAUSE_MAX) >= since {
-                since.min(it.since)
-            } else {
-                since
-            }
+        let unbroken_since = |pause: Duration| {
+            let lines = lines.iter().rev();
+            lines.fold(last.since, |since, it| match it.at.plus(pause) >= since {
+                true => since.min(it.since),
+                false => since,
+            })
+        };
+        let longest_pause = BACKLOG_PAUSE_MAX.max(last.at.since(lines[0].since) / BACKLOG_SPAN_IN_PAUSES);
+        let (likely, latest) = (unbroken_since(longest_pause), unbroken_since(BACKLOG_PAUSE_MAX));
+        let since = previous.map_or(self.from, |it| it.at);
+        let unexplained = (latest > since.plus(2 * self.series.width)).then(|| Boundary {
+            latest,
+            ..Boundary::seen(
+                StageKind::Unexplained,
+                self.with_lag(likely),
+                likely.max(since),
+                String::new(),
+            )
         });
-        let is_late = unbroken_since > previous.map_or(self.from, |it| it.at).plus(2 * self.series.width);
-        let earliest = self.with_lag(unbroken_since);
-        let unexplained =
-            is_late.then(|| Boundary::seen(StageKind::Unexplained, earliest, unbroken_since, String::new()));
         unexplained.into_iter().chain([backlog]).collect()
     }
 

@@ -87,6 +87,24 @@ fn logged_backlog_needs_several_lines_and_lasts_from_the_first_to_the_last() {
 }
 
 #[test]
+fn short_pause_in_a_long_backlog_counts_as_backlog_but_meets_no_budget() {
+    let times = [6000, 6900, 7800, 9300, 10_200, 11_100, 12_000, 13_000];
+    let script = Script {
+        outages: vec![OutageSpec::ms(5000, 13_000, Effect::Refuse)],
+        ..Script::default()
+    };
+    let (mut header, mut events) = (script.header(), script.events());
+    header.plan.expect.recovery = vec!["send.unexplained_stage < 1s".parse().unwrap()];
+    events.retain(|it| !matches!(it, Event::Fault(fault) if fault.at >= Nanos::from_millis(8000)));
+    events.push(line(5900, "n2", Election));
+    events.extend(times.map(|ms| line(ms, "n2", Backlog)));
+    let analysis = analyze_events(header, events, None);
+    let budget = &analysis.budgets[0];
+    assert!(budget.actual.value().is_some_and(|ms| ms < 200.0), "{budget:?}");
+    assert_eq!(budget.verdict, BudgetVerdict::Unknown);
+}
+
+#[test]
 fn each_stage_ends_at_its_evidence_and_the_rest_is_unexplained() {
     assert_eq!(stages(&[]), [("fault", 40.0)]);
     assert_eq!(
