@@ -11,7 +11,7 @@ use firedrill_core::{
 };
 
 use super::{
-    POLL_INTERVAL, Which, answer,
+    ENDED_EARLY, POLL_INTERVAL, Which, answer,
     locator::{Connection, Locator},
 };
 use crate::{
@@ -101,6 +101,9 @@ pub(super) async fn main(args: &Args) -> Ended {
                 .or_fail_to(format!("read the log of {}", log.node), Exit::Internal)?
                 .concat());
         }
+    }
+    if args.follow && !locator.dir.join("run.json").exists() {
+        return fail(Exit::Internal, ENDED_EARLY);
     }
     Ok(Exit::Pass)
 }

@@ -38,6 +38,7 @@ const LEASE_MS: u32 = 600_000;
 /// How long `up` may take to exit after its run has ended.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const ENDED_EARLY: &str = "the cluster's controller ended without a verdict; it may have been killed";
 
 /// Selects a cluster.
 #[derive(Debug, clap::Args)]

@@ -9,8 +9,11 @@ use firedrill_core::base::Exit;
 use firedrill_proto::firedrill::v1::{self as wire, FaultState, ProcessState, Role, run_event::Event};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-use super::{answer, locator::Connection};
-use crate::{error::Ended, output::out};
+use super::{ENDED_EARLY, answer, locator::Connection};
+use crate::{
+    error::{Ended, fail},
+    output::out,
+};
 
 /// The number of seconds that the throughput's chart covers.
 const CHART_SECONDS: usize = 40;
@@ -151,6 +154,9 @@ pub(super) async fn status(mut connection: Connection, watch: bool) -> Ended {
         View::default(),
     );
     while let Ok(Some(event)) = events.message().await {
+        if matches!(event.event, Some(Event::Ended(_))) {
+            return Ok(Exit::Pass);
+        }
         let is_progress = matches!(event.event, Some(Event::Progress(_)));
         if let Some(line) = view.on_event(event).filter(|_| watch) {
             screen.suspend(|| out(&format!("{line}\n")));
@@ -162,9 +168,10 @@ pub(super) async fn status(mut connection: Connection, watch: bool) -> Ended {
                 screen.set_message(view.render(NODES_MAX));
             } else if !view.rates.is_empty() {
                 out(&format!("{}\n", view.render(usize::MAX)));
-                break;
+                return Ok(Exit::Pass);
             }
         }
     }
-    Ok(Exit::Pass)
+    drop(screen);
+    fail(Exit::Internal, ENDED_EARLY)
 }

@@ -1,6 +1,6 @@
 //! Tests that an outage of real processes is explained, and that a cluster can be driven by hand.
 
-use std::time::Duration;
+use std::{process::Stdio, time::Duration};
 
 use firedrill::base::RunClock;
 use serde_json::{Value, json};
@@ -148,7 +148,11 @@ pub(super) fn faults_by_hand_get_a_verdict_and_become_a_scenario() {
 pub(super) fn nothing_outlives_a_killed_controller() {
     let (cluster, pid) = LiveCluster::up();
     cluster.expect(&["inject", "freeze: db.n2"], 0, &[]);
-    let mut shell = cluster
+    let watchers = [["cluster", "logs", "--follow"], ["cluster", "status", "--watch"]].map(|args| {
+        let mut command = cluster.0.firedrill(&args);
+        command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    });
+    let shell = cluster
         .0
         .firedrill(&["cluster", "exec", "n1", "--", "sh", "-c", "touch entered; sleep 600"])
         .spawn()
@@ -177,7 +181,9 @@ pub(super) fn nothing_outlives_a_killed_controller() {
     assert!(survivors() >= 4);
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::SIGKILL).unwrap();
     wait_until(&|| survivors() == 0);
-    assert!(!shell.wait().unwrap().success());
+    for mut child in watchers.into_iter().chain([shell]) {
+        assert!(!child.wait().unwrap().success());
+    }
     // The nodes can be gone a moment before the controller's own files are closed.
     wait_until(&|| cluster.0.output(&["cluster", "status"]).status.code() != Some(1));
     cluster.expect(&["status"], 2, &["no cluster `default`"]);
