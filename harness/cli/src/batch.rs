@@ -1,7 +1,7 @@
 //! Batches of runs: their output directories and their combined summary.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -16,12 +16,11 @@ use crate::{
     error::{Ended, FileError, OrExit as _, fail},
     github,
     output::{Format, note, out, out_json},
-    scheduler::{Job, Outcome, describe_settings},
+    scheduler::{Job, Outcome, SUMMARY, Summary, describe_settings},
     threshold::Threshold,
 };
 
 const SWEEP_PAGE: &str = "sweep.html";
-const SUMMARY_SCHEMA: &str = "firedrill.summary/v1";
 /// Number of directory names to try before giving up.
 const BATCHES_MAX: u32 = 10_000;
 
@@ -89,7 +88,7 @@ pub(crate) fn is_sweep(jobs: &[Job]) -> bool {
 
 /// Returns whether `dir` holds a batch that was stopped or killed, or that has lost a run.
 pub(crate) fn is_incomplete(dir: &Path) -> bool {
-    let summary = fs::read(dir.join("summary.json"))
+    let summary = fs::read(dir.join(SUMMARY))
         .ok()
         .and_then(|it| serde_json::from_slice::<Value>(&it).ok());
     dir.join(crate::scheduler::JOURNAL).exists()
@@ -158,12 +157,9 @@ pub(crate) fn run_json(outcome: &Outcome) -> Value {
 
 /// What a batch has found.
 pub(crate) struct Results<'a> {
-    pub(crate) root: &'a Path,
+    pub(crate) summary: Summary,
+    /// The outcome of each of the summary's runs.
     pub(crate) done: &'a [Outcome],
-    /// The directory of each attempt that does not count, and the reason.
-    pub(crate) discarded: &'a BTreeMap<String, String>,
-    /// Why the batch ended early.
-    pub(crate) stopped: Option<(Exit, String)>,
     pub(crate) scorecard: Option<Scorecard>,
     /// The metric to plot, if the batch is a sweep.
     pub(crate) plotted: Option<Column>,
@@ -173,10 +169,7 @@ pub(crate) struct Results<'a> {
 impl Results<'_> {
     fn exit(&self) -> Exit {
         let runs = self.done.iter().map(Outcome::exit_of_batch);
-        match (
-            &self.threshold,
-            Exit::worst(runs.chain(self.stopped.iter().map(|it| it.0))),
-        ) {
+        match (&self.threshold, Exit::worst(runs.chain(self.summary.early_exit()))) {
             (Some(threshold), _) => threshold.exit,
             (None, Exit::Pass) => self
                 .scorecard
@@ -206,7 +199,12 @@ impl Results<'_> {
     fn sweeps(&self) -> Vec<Sweep> {
         let Some(column) = self.plotted else { return Vec::new() };
         let run = |it: &Outcome| {
-            let dir = it.dir.strip_prefix(self.root).unwrap_or(&it.dir).display().to_string();
+            let dir = it
+                .dir
+                .strip_prefix(&self.summary.root)
+                .unwrap_or(&it.dir)
+                .display()
+                .to_string();
             SweepRun::new(it.job.seed, dir, it.exit, it.result.as_deref(), column)
         };
         let sweep = |own: &[Outcome]| {
@@ -235,36 +233,24 @@ impl Results<'_> {
     /// Writes summary.json and the files of a sweep, prints the results, and returns the exit code.
     pub(crate) fn publish(&self, format: Format) -> Ended {
         let (exit, readings, sweeps) = (self.exit(), self.readings(), self.sweeps());
-        let run = |it: &Outcome| {
-            json!({
-                "scenario": it.job.scenario,
-                "settings": it.job.settings,
-                "seed": it.job.seed,
-                "dir": it.dir,
-                "verdict": it.verdict(),
-                "exit_code": it.exit.code(),
-            })
-        };
-        let stopped = self.stopped.as_ref().map(|it| it.1.as_str());
-        let mut summary = json!({
-            "schema": SUMMARY_SCHEMA,
-            "exit_code": exit.code(),
-            "stopped": stopped,
-            "runs": Vec::from_iter(self.done.iter().map(run)),
-            "discarded": self.discarded,
+        let own = json!({
             "excluded": readings.excluded,
             "inconclusive": readings.inconclusive,
             "metrics": spreads(&readings),
             "sweeps": sweeps,
             "threshold": self.threshold,
         });
-        let mut files = vec![("summary.json", format!("{summary:#}\n"))];
+        let (mut summary, mut files) = (self.summary.write(exit, own)?, Vec::new());
+        let stopped = self.summary.stopped.as_ref().map(|it| it.1.as_str());
         if !sweeps.is_empty() {
             let remark = self.threshold.as_ref().map(|it| it.text.as_str()).or(stopped);
             files.push((SWEEP_PAGE, report::sweep_html(&sweeps, remark).or_exit(Exit::Internal)?));
             files.push(("sweep.csv", report::sweep_csv(&sweeps)));
         }
-        for (path, text) in files.into_iter().map(|(name, text)| (self.root.join(name), text)) {
+        for (path, text) in files
+            .into_iter()
+            .map(|(name, text)| (self.summary.root.join(name), text))
+        {
             fs::write(&path, text)
                 .map_err(FileError::of("write", &path))
                 .or_exit(Exit::Internal)?;
@@ -288,13 +274,8 @@ impl Results<'_> {
     }
 
     fn text(&self, exit: Exit, readings: &Readings, sweeps: &[Sweep]) -> String {
-        let mut text = format!("\n{}, exit {}\n", describe_runs(self.done.len()), exit.code());
-        if !self.discarded.is_empty() {
-            text += &format!(
-                "  not counted: {}; summary.json says why\n",
-                describe_runs(self.discarded.len())
-            );
-        }
+        let (runs, discarded) = (describe_runs(self.done.len()), self.summary.discarded_line());
+        let text = format!("\n{runs}, exit {}\n{discarded}", exit.code());
         let (table, file) = match &self.scorecard {
             Some(card) => (format!("\n{}", report::scorecard_table(card)), catalogue::HTML_FILE),
             None if !sweeps.is_empty() => (
@@ -310,10 +291,7 @@ impl Results<'_> {
                     .iter()
                     .filter(|it| it.surprise().is_some())
                     .map(|it| format!("  {}\n", line(it)));
-                (
-                    String::from_iter(others) + &report::spread_table(readings),
-                    "summary.json",
-                )
+                (String::from_iter(others) + &report::spread_table(readings), SUMMARY)
             }
         };
         let threshold = self
@@ -321,7 +299,7 @@ impl Results<'_> {
             .as_ref()
             .map(|it| format!("\n{}\n", it.text))
             .unwrap_or_default();
-        format!("{text}{table}{threshold}\n{}\n", self.root.join(file).display())
+        format!("{text}{table}{threshold}\n{}\n", self.summary.root.join(file).display())
     }
 }
 
@@ -377,10 +355,12 @@ mod tests {
             })
             .collect();
         let results = Results {
-            root: dir.path(),
+            summary: Summary {
+                root: dir.path().to_owned(),
+                runs: done.iter().map(crate::scheduler::RunEntry::of).collect(),
+                ..Summary::default()
+            },
             done: &done,
-            discarded: &BTreeMap::new(),
-            stopped: None,
             scorecard: None,
             plotted: None,
             threshold: None,

@@ -22,7 +22,7 @@ use crate::{
     output::{Format, note, out, out_json, plan_changes},
     runtime::{self, Signals},
     scenarios,
-    scheduler::{self, Connection, Display, Job, Order, Outcome, RunOptions, Scheduler},
+    scheduler::{self, Connection, Display, Job, Order, Outcome, RunEntry, RunOptions, Scheduler},
     settings::{self, Axis},
     threshold::Search,
 };
@@ -429,18 +429,17 @@ async fn run_batch(
         }
     };
     let worked = work.await;
-    let stopped = scheduler.close().await;
+    let mut summary = scheduler.close().await;
     worked?;
     done.sort_by_key(|it| rank[&it.job.name]);
+    summary.runs = done.iter().map(RunEntry::of).collect();
     let results = Results {
-        root: &root,
         scorecard: catalogue.map(|it| it.write(&jobs, &done, &root)).transpose()?,
         plotted: (batch::is_sweep(&jobs) && !args.as_expected).then(|| args.metric.unwrap_or(Column::PRIMARY)),
         // A value whose runs are incomplete has not passed.
-        threshold: search.filter(|_| stopped.is_none()).map(|it| it.conclude()),
-        discarded: scheduler.discarded(),
+        threshold: search.filter(|_| summary.stopped.is_none()).map(|it| it.conclude()),
         done: &done,
-        stopped,
+        summary,
     };
     results.publish(args.format)
 }

@@ -8,6 +8,7 @@ use firedrill_analysis::{
     verdict::analyze,
 };
 use firedrill_core::base::{Exit, HumanDuration};
+use serde_json::json;
 
 use super::{Args, add_run, conclude};
 use crate::{
@@ -62,27 +63,31 @@ pub(super) fn main(args: &Args) -> Ended {
         )?;
         let mut readings = [Readings::default(), Readings::default()];
         let compared = run(args, &sides, &mut scheduler, &mut readings).await;
-        let stopped = scheduler.close().await.map(|it| it.0);
+        let summary = scheduler.close().await;
         let names = sides.each_ref().map(|it| {
             format!("{} {}", it.path, describe_settings(&it.scenario.settings))
                 .trim_end()
                 .to_owned()
         });
-        let Some(comparison) = compared? else {
-            let (exit, why) = match readings[1].violated {
-                0 => (
-                    Exit::Inconclusive,
-                    format!(
-                        "inconclusive: each side needs {} runs; raise --for and add --resume",
-                        LOOKS[0]
-                    ),
-                ),
-                _ => (Exit::Violation, "a run of B violated a check".to_owned()),
-            };
-            return fail(Exit::worst(stopped.into_iter().chain([exit])), why);
+        let comparison = compared?;
+        let exit = match &comparison {
+            Some(comparison) => conclude(args, &names, &readings[0], &readings[1], comparison),
+            None if readings[1].violated > 0 => {
+                note("a run of B violated a check");
+                Exit::Violation
+            }
+            None => {
+                note(&format!(
+                    "inconclusive: each side needs {} runs; raise --for and add --resume",
+                    LOOKS[0]
+                ));
+                Exit::Inconclusive
+            }
         };
-        let exit = conclude(args, &names, &readings[0], &readings[1], &comparison);
-        Ok(Exit::worst(stopped.into_iter().chain([exit])))
+        summary.discarded_line().lines().for_each(note);
+        let exit = Exit::worst(summary.early_exit().into_iter().chain([exit]));
+        summary.write(exit, json!({ "comparison": comparison.map(|it| it.document()) }))?;
+        Ok(exit)
     })
 }
 

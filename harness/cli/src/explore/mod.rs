@@ -132,15 +132,17 @@ pub(crate) fn main(args: &Args) -> Ended {
             findings: Findings::default(),
         };
         let stopped = search.explore(&base).await.err();
-        let stopped = search.runner.scheduler.close().await.map(|it| it.0).or(stopped);
+        let batch = search.runner.scheduler.close().await;
+        let stopped = batch.early_exit().or(stopped);
         // A refused resumption leaves the earlier results as they are.
         if let Some(exit) = stopped.filter(|exit| *exit == Exit::Usage) {
             return Err(exit);
         }
         let summary = Summary::new(&search.findings, &dir, stopped);
-        let text = summary.text(backend);
+        let text = summary.text(backend) + &batch.discarded_line();
+        let document = batch.write(summary.exit, serde_json::json!(summary))?;
         match (args.format, summary.violations.first()) {
-            (Format::Json, _) => out_json(&summary),
+            (Format::Json, _) => out_json(&document),
             (Format::Github, Some(found)) => out(&github("error", &found.file.display().to_string(), 0, 0, &text)),
             _ => out(&format!("\n{text}")),
         }
@@ -148,10 +150,8 @@ pub(crate) fn main(args: &Args) -> Ended {
             .junit(&search.findings, &text)
             .to_string()
             .or_exit(Exit::Internal)?;
-        let json = serde_json::to_string_pretty(&summary).or_exit(Exit::Internal)?;
-        for (file, contents) in [(dir.join("junit.xml"), junit), (dir.join("summary.json"), json)] {
-            fs::write(&file, contents).or_fail_to(format!("write {}", file.display()), Exit::Internal)?;
-        }
+        let file = dir.join("junit.xml");
+        fs::write(&file, junit).or_fail_to(format!("write {}", file.display()), Exit::Internal)?;
         Ok(summary.exit)
     })
 }

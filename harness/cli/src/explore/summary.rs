@@ -17,7 +17,7 @@ use super::{
 /// With fewer verdicts than this, a search without a violation is inconclusive.
 const VERDICTS_MIN_PERCENT: usize = 90;
 
-/// The contents of summary.json.
+/// What a search adds to summary.json.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
     #[serde(skip)]

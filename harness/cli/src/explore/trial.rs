@@ -229,3 +229,17 @@ impl Runner for ScheduledRunner<'_> {
         self.scheduler.elapsed_ms()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn run_that_was_cut_off_may_hide_an_outage_without_an_end() {
+        let cut_off = Outcome {
+            exit: Exit::Inconclusive,
+            ..Outcome::new(Job::default(), PathBuf::new(), Default::default())
+        };
+        assert!(Trial::of(&cut_off).never_recovered && !cut_off.may_be_replaced());
+    }
+}

@@ -1,26 +1,24 @@
 //! The `matrix` subcommand: selects cells, hands them to the scheduler and prints the results.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, path::PathBuf};
 
 use firedrill::scenario;
 use firedrill_core::base::Exit;
+use serde_json::json;
 
 use super::{
     cells::{Cell, InterruptKind, cells, sample},
     operations,
     outcome::Outcome,
     scenario::yaml,
-    table::{document, line, table},
+    table::{line, table},
 };
 use crate::{
-    batch,
+    batch::{self, Shard},
     error::{Ended, OrExit as _},
     output::{Format, github, note, out, out_json},
     runtime, scenarios,
-    scheduler::{self, Job, RunOptions, Scheduler},
+    scheduler::{self, Job, RunOptions, Scheduler, Summary},
 };
 
 const EXAMPLES: &str = "\
@@ -57,6 +55,12 @@ pub(crate) struct Args {
     /// Continue the matrix in --out
     #[arg(long, requires = "out")]
     resume: bool,
+    /// Run only part I of N, such as 1/4
+    #[arg(long, value_name = "I/N")]
+    shard: Option<Shard>,
+    /// Run nothing, and combine the results that the same command wrote to these directories with --shard
+    #[arg(long, value_name = "DIR", num_args = 1.., conflicts_with_all = ["shard", "resume", "jobs", "pods", "timeout", "retries"])]
+    merge: Vec<PathBuf>,
     /// List the cells without running them
     #[arg(long)]
     list: bool,
@@ -77,7 +81,8 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn main(args: &Args) -> Ended {
-    let chosen = choose(args).or_exit(Exit::Usage)?;
+    let all = choose(args).or_exit(Exit::Usage)?;
+    let chosen = args.shard.map_or(&all[..], |shard| shard.select(&all));
     if args.list {
         let names: Vec<String> = chosen.iter().map(Cell::name).collect();
         match args.format {
@@ -87,11 +92,14 @@ pub(crate) fn main(args: &Args) -> Ended {
         return Ok(Exit::Pass);
     }
     // Report missing capabilities before any cell runs.
-    let mut jobs = Vec::new();
-    for cell in &chosen {
+    let (mut jobs, is_local) = (
+        Vec::new(),
+        args.merge.is_empty() && args.scheduler.is_local(&args.backend),
+    );
+    for cell in chosen {
         let loaded =
             scenario::read(&format!("{}.yaml", cell.name()), &yaml(cell, args.seed)).or_exit(Exit::Internal)?;
-        scenarios::check_runnable(&loaded, &args.backend, args.scheduler.is_local(&args.backend))?;
+        scenarios::check_runnable(&loaded, &args.backend, is_local)?;
         jobs.push(Job {
             scenario: cell.name(),
             ..Job::new(&loaded, args.seed)
@@ -102,7 +110,7 @@ pub(crate) fn main(args: &Args) -> Ended {
         let command = format!(
             "matrix --only {:?} --cells {} --seed {}",
             args.only,
-            chosen.len(),
+            all.len(),
             args.seed
         );
         let mut scheduler = Scheduler::open(
@@ -113,8 +121,8 @@ pub(crate) fn main(args: &Args) -> Ended {
             args.resume,
         )?;
         let done = run(args, &mut scheduler, jobs).await;
-        let stopped = scheduler.close().await.map(|it| it.0);
-        Ok(conclude(args, &root, &chosen, &done?, stopped))
+        let summary = scheduler.close().await;
+        conclude(args, chosen, &done?, &summary)
     })
 }
 
@@ -145,12 +153,16 @@ fn choose(args: &Args) -> Result<Vec<Cell>, NoSuchCell> {
 }
 
 /// Runs the cells, and each inconclusive one again with the next seed. Returns the last outcome of each cell.
-///
-/// A cell that never recovered is not repeated, because another seed could hide a rare hang.
 async fn run(args: &Args, scheduler: &mut Scheduler<'_>, jobs: Vec<Job>) -> Ended<BTreeMap<String, Outcome>> {
     let width = jobs.iter().map(|it| it.scenario.len()).max().unwrap_or(0);
     // A busy machine cannot disturb a run in virtual time.
     let is_virtual = firedrill_backend::find(&args.backend).is_some_and(|it| it.is_virtual());
+    let attempts = |job| std::iter::successors(Some(job), |it| Some(with_next_seed(it))).take(ATTEMPTS_MAX as usize);
+    let possible = Vec::from_iter(jobs.iter().cloned().flat_map(attempts));
+    if !args.merge.is_empty() {
+        scheduler.merge(&args.merge, &possible)?;
+    }
+    scheduler.check_all_among(&possible)?;
     for job in jobs {
         let path = scheduler.root().join(&job.path).display().to_string();
         scheduler.submit(Job {
@@ -169,43 +181,42 @@ async fn run(args: &Args, scheduler: &mut Scheduler<'_>, jobs: Vec<Job>) -> Ende
         note(&format!("{} ({})", line(&outcome, width), scheduler.progress()));
         if run.exit == Exit::Pass && !args.keep {
             run.prune();
-        } else if !outcome.is_conclusive() && !run.never_recovered() && !is_virtual && outcome.tries < ATTEMPTS_MAX {
-            let seed = run.job.seed.wrapping_add(1);
-            scheduler.submit(Job {
-                name: format!("{cell}/{seed}"),
-                seed,
-                ..run.job
-            })?;
+        } else if !outcome.is_conclusive() && run.may_be_replaced() && !is_virtual && outcome.tries < ATTEMPTS_MAX {
+            scheduler.submit(with_next_seed(&run.job))?;
         }
         done.insert(cell, outcome);
     }
     Ok(done)
 }
 
-/// Prints the results and returns the overall exit code.
-fn conclude(
-    args: &Args,
-    root: &Path,
-    chosen: &[Cell],
-    done: &BTreeMap<String, Outcome>,
-    stopped: Option<Exit>,
-) -> Exit {
+fn with_next_seed(job: &Job) -> Job {
+    let seed = job.seed.wrapping_add(1);
+    Job {
+        name: format!("{}/{seed}", job.scenario),
+        seed,
+        ..job.clone()
+    }
+}
+
+/// Writes summary.json, prints the results and returns the overall exit code.
+fn conclude(args: &Args, chosen: &[Cell], done: &BTreeMap<String, Outcome>, summary: &Summary) -> Ended {
     let missing = Vec::from_iter(chosen.iter().map(Cell::name).filter(|it| !done.contains_key(it)));
     let done = Vec::from_iter(chosen.iter().filter_map(|it| done.get(&it.name()).cloned()));
-    let exit = Exit::worst(done.iter().map(Outcome::exit).chain(stopped));
+    let exit = Exit::worst(done.iter().map(Outcome::exit).chain(summary.early_exit()));
+    let document = summary.write(exit, json!({ "cells": done, "not_run": missing }))?;
     match args.format {
-        Format::Human => out(&table(&done, missing.len(), exit)),
-        Format::Json => out_json(&document(&done, &missing, exit)),
+        Format::Human => out(&(table(&done, missing.len(), exit) + &summary.discarded_line())),
+        Format::Json => out_json(&document),
         Format::Github => {
             for it in done.iter().filter(|it| it.exit() != Exit::Pass) {
                 let level = if it.is_conclusive() { "error" } else { "warning" };
-                let file = root.join(format!("{}.yaml", it.cell));
+                let file = summary.root.join(format!("{}.yaml", it.cell));
                 let text = format!("{} exit {}: {}", it.cell, it.exit_code, it.reasons.join("\n"));
                 out(&github(level, &file.display().to_string(), 0, 0, &text));
             }
         }
     }
-    exit
+    Ok(exit)
 }
 
 #[cfg(test)]

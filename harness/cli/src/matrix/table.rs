@@ -1,7 +1,6 @@
-//! Formats the matrix results as a table or as JSON.
+//! Formats the matrix results as a table.
 
 use firedrill_core::base::Exit;
-use serde_json::{Value, json};
 
 use super::outcome::Outcome;
 
@@ -22,9 +21,10 @@ pub(super) fn table(done: &[Outcome], missing: usize, exit: Exit) -> String {
     let count = |of: &dyn Fn(&Outcome) -> bool| done.iter().filter(|it| of(it)).count();
     let ended = |how: &str| count(&|it| it.ended == how && it.exit() == Exit::Pass);
     text.push_str(&format!(
-        "{} cells: {} completed, {} aborted with the source serving; {} violated a check, {} inconclusive{}; \
+        "{} cell{}: {} completed, {} aborted with the source serving; {} violated a check, {} inconclusive{}; \
          {:.0} s, exit {}\n",
         done.len(),
+        if done.len() == 1 { "" } else { "s" },
         ended("completed"),
         ended("aborted"),
         count(&|it| it.exit() == Exit::Violation),
@@ -57,16 +57,6 @@ pub(super) fn line(it: &Outcome, width: usize) -> String {
     )
 }
 
-/// Returns the results as JSON.
-pub(super) fn document(done: &[Outcome], missing: &[String], exit: Exit) -> Value {
-    json!({
-        "schema": "firedrill.matrix/v1",
-        "exit_code": exit.code(),
-        "cells": done,
-        "not_run": missing,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,11 +87,5 @@ mod tests {
         ] {
             assert!(last.contains(part), "{last}");
         }
-        let document = document(&done, &["d-cell".to_owned()], Exit::Violation);
-        assert_eq!(
-            (&document["exit_code"], &document["not_run"][0]),
-            (&json!(7), &json!("d-cell"))
-        );
-        assert_eq!(document["cells"][2]["reasons"][0], "check stuck is violated");
     }
 }

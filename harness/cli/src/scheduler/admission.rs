@@ -154,20 +154,14 @@ impl Admission {
     }
 }
 
-/// Returns whether a busy host may have changed the result of a run.
-///
-/// A failure never is in doubt: the analysis has already withdrawn each one that the host can explain, and repeating any other
-/// could turn a rare bug into a pass. For the same reason, a crash and an outage without an end stand.
+/// Returns whether a busy host may have changed the result of a run that may be replaced.
 pub(super) fn may_be_disturbed(outcome: &Outcome) -> bool {
-    let Some(result) = &outcome.result else { return false };
-    match outcome.exit {
-        _ if outcome.has_crashed() || outcome.never_recovered() => false,
+    let result = outcome.result.as_ref().filter(|_| outcome.may_be_replaced());
+    result.is_some_and(|result| match outcome.exit {
         // With `--as-expected`, only the verdict is used, and a slow host never causes a pass.
         Exit::Pass => result.host_was_slow && outcome.job.expected.is_none(),
-        // A node that does not start in time counts as an internal error.
-        Exit::Inconclusive | Exit::Internal => result.host_was_slow || result.blames_host,
-        _ => false,
-    }
+        _ => result.host_was_slow || result.blames_host,
+    })
 }
 
 #[cfg(test)]

@@ -143,12 +143,20 @@ impl Outcome {
             },
         );
         let result = read.result.as_ref()?;
+        let exit = result.completed().filter(|_| was_analyzed).or(read.proven_failure())?;
         Some(Self {
-            exit: result.completed().filter(|_| was_analyzed).or(read.proven_failure())?,
-            reasons: result.reason_texts(),
+            exit,
+            reasons: read.reasons_for(exit),
             is_reused: true,
             ..read
         })
+    }
+
+    /// Returns the run's reasons, those that give `exit` first. A failure thus comes before the interruption that followed it.
+    pub(super) fn reasons_for(&self, exit: Exit) -> Vec<String> {
+        let mut reasons = Vec::from_iter(self.result.iter().flat_map(|it| &it.reasons));
+        reasons.sort_by_key(|it| it.cause.exit() != exit);
+        reasons.into_iter().map(|it| it.text.clone()).collect()
     }
 
     /// Returns a failure that the rest of an incomplete run could not have undone, such as a gap that was already too long.
@@ -189,6 +197,19 @@ impl Outcome {
     /// Returns whether the run did not pass, and one of its nodes exited by itself.
     pub(super) fn has_crashed(&self) -> bool {
         self.exit != Exit::Pass && self.result.as_ref().is_some_and(|it| !it.exits.is_empty())
+    }
+
+    /// Returns whether another attempt may take this run's place. Every kind of repetition asks this.
+    ///
+    /// A failure always stands: the analysis has already withdrawn each one that the host can explain, and repeating any other
+    /// could turn a rare bug into a pass. For the same reason, a crash stands, and so does an outage without an end. A run without
+    /// a result stands because `--timeout` ends just those runs in which the system does not come back.
+    pub(crate) fn may_be_replaced(&self) -> bool {
+        // A node that does not start in time counts as an internal error.
+        matches!(self.exit, Exit::Pass | Exit::Inconclusive | Exit::Internal)
+            && self.result.is_some()
+            && !self.has_crashed()
+            && !self.never_recovered()
     }
 
     pub(crate) fn verdict(&self) -> &'static str {

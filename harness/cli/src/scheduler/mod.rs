@@ -10,6 +10,7 @@ mod connection;
 mod job;
 mod journal;
 mod pods;
+mod summary;
 pub(crate) mod worker;
 
 use std::{
@@ -20,6 +21,7 @@ use std::{
     time::Duration,
 };
 
+use firedrill_analysis::runs::describe_runs;
 use firedrill_core::base::{Exit, HumanDuration, RunClock};
 use futures_util::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
 use tokio::sync::watch;
@@ -34,6 +36,7 @@ pub(crate) use self::{
     connection::{Connection, Display, Order, RunOptions},
     job::{Job, Outcome, describe_settings},
     journal::{DISCARDED, FILE_NAME as JOURNAL},
+    summary::{FILE_NAME as SUMMARY, RunEntry, Summary},
 };
 use crate::{
     error::{Ended, OrExit as _, fail},
@@ -146,6 +149,10 @@ pub(crate) struct Scheduler<'a> {
     running: BTreeMap<String, Running>,
     results: FuturesUnordered<LocalBoxFuture<'static, (String, Ran)>>,
     finished: VecDeque<Outcome>,
+    /// The results that `next` and `wait` have returned.
+    returned: Vec<RunEntry>,
+    /// Whether all results come from shards, so that nothing may start.
+    is_merging: bool,
     /// How long each run that this command finished took.
     took_ms: Vec<u64>,
     stopped: Option<(Exit, String)>,
@@ -192,6 +199,8 @@ impl<'a> Scheduler<'a> {
             running: BTreeMap::new(),
             results: FuturesUnordered::new(),
             finished: VecDeque::new(),
+            returned: Vec::new(),
+            is_merging: false,
             took_ms: Vec::new(),
             stopped: None,
             activity: None,
@@ -210,11 +219,6 @@ impl<'a> Scheduler<'a> {
     /// Returns how long the batch has run, also before it was resumed.
     pub(crate) fn elapsed_ms(&self) -> u64 {
         self.earlier_ms + self.clock.now().0 / 1_000_000
-    }
-
-    /// Returns the directory of each attempt that does not count, and the reason.
-    pub(crate) fn discarded(&self) -> &BTreeMap<String, String> {
-        &self.journal.discarded
     }
 
     /// Returns how many jobs a search should submit before it needs their results.
@@ -256,18 +260,10 @@ impl<'a> Scheduler<'a> {
         self.journal.check_all_among(jobs)
     }
 
-    /// Takes the results of `jobs` from the batches in `shards`, and runs nothing.
+    /// Takes the results of the batches in `shards`, which must all be among `jobs`. From then on, the scheduler starts no run.
     pub(crate) fn merge(&mut self, shards: &[PathBuf], jobs: &[Job]) -> Ended<()> {
-        shards.iter().try_for_each(|shard| self.journal.merge(shard, jobs))?;
-        jobs.iter().try_for_each(|job| self.submit(job.clone()))?;
-        if let Some(first) = self.queue.front() {
-            let (missing, all, first) = (self.queue.len(), jobs.len(), &first.job.name);
-            self.stop(
-                Exit::Inconclusive,
-                format!("no shard has finished {missing} of the {all} runs, such as {first}"),
-            );
-        }
-        Ok(())
+        self.is_merging = true;
+        shards.iter().try_for_each(|shard| self.journal.merge(shard, jobs))
     }
 
     /// Withdraws the jobs that have never started, except those that `is_wanted` accepts by name.
@@ -306,8 +302,8 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// Ends what still runs. If the batch stopped early, says why, and returns the exit code and the reason.
-    pub(crate) async fn close(&mut self) -> Option<(Exit, String)> {
+    /// Ends what still runs. If the batch stopped early, says why.
+    pub(crate) async fn close(&mut self) -> Summary {
         self.stop(Exit::Pass, String::new());
         self.run_until(|_| false).await;
         match self.executor.take().as_deref() {
@@ -315,14 +311,21 @@ impl<'a> Scheduler<'a> {
             Some(Executor::Pods(pods)) => pods.close().await,
             Some(Executor::Workers) | None => {}
         }
-        let stopped = self.stopped.clone().filter(|it| it.0 != Exit::Pass);
-        stopped.inspect(|(exit, why)| match exit {
-            Exit::Interrupted => note(&format!(
+        let summary = Summary {
+            root: self.root().to_owned(),
+            stopped: self.stopped.clone().filter(|it| it.0 != Exit::Pass),
+            runs: std::mem::take(&mut self.returned),
+            discarded: self.journal.discarded.clone(),
+        };
+        match &summary.stopped {
+            Some((Exit::Interrupted, why)) => note(&format!(
                 "{why}; --resume continues the work in {}",
                 self.root().display()
             )),
-            _ => note(why),
-        })
+            Some((_, why)) => note(why),
+            None => {}
+        }
+        summary
     }
 
     /// Returns text such as `3 of 12 runs, about 2 minutes left`.
@@ -332,9 +335,9 @@ impl<'a> Scheduler<'a> {
             return format!("{activity} ({running} running)");
         }
         let count = format!(
-            "{} of {} runs",
+            "{} of {}",
             self.known.len() - open - self.finished.len(),
-            self.known.len()
+            describe_runs(self.known.len())
         );
         let Some(each_ms) = self
             .took_ms
@@ -365,7 +368,9 @@ impl<'a> Scheduler<'a> {
                 self.stop(Exit::Interrupted, "interrupted".to_owned());
             }
             if let Some(index) = self.finished.iter().position(&is_wanted) {
-                return self.finished.remove(index);
+                let outcome = self.finished.remove(index)?;
+                self.returned.push(RunEntry::of(&outcome));
+                return Some(outcome);
             }
             if let Err(exit) = Box::pin(self.start_runs()).await {
                 self.stop(exit, "the batch could not start its next run".to_owned());
@@ -420,6 +425,11 @@ impl<'a> Scheduler<'a> {
     }
 
     async fn start_runs(&mut self) -> Ended<()> {
+        if let Some(first) = self.queue.front().filter(|_| self.is_merging) {
+            let (missing, all, first) = (self.queue.len(), describe_runs(self.known.len()), &first.job.name);
+            let why = format!("no shard has finished {missing} of the {all}, such as {first}");
+            self.stop(Exit::Inconclusive, why);
+        }
         while self.stopped.is_none() && !self.queue.is_empty() {
             let executor = self.executor().await?;
             let (running, now_ms) = (self.running.len(), self.elapsed_ms());
@@ -496,7 +506,7 @@ impl<'a> Scheduler<'a> {
         };
         if outcome.exit == Exit::Interrupted && !self.signals.any_received() {
             match (outcome.proven_failure(), self.options.timeout.filter(|_| has_timed_out)) {
-                (Some(failure), _) => outcome.exit = failure,
+                (Some(failure), _) => (outcome.exit, outcome.reasons) = (failure, outcome.reasons_for(failure)),
                 (None, Some(limit)) => {
                     let why = format!("it took longer than --timeout {limit}");
                     return self.abandon(Outcome::abandoned(task.job, outcome.dir, Exit::Inconclusive, why));
@@ -519,8 +529,9 @@ impl<'a> Scheduler<'a> {
                 is_awaited(&outcome),
             );
         }
-        let blames_host =
-            outcome.exit == Exit::Inconclusive && outcome.result.as_ref().is_some_and(|it| it.blames_host);
+        let blames_host = outcome.exit == Exit::Inconclusive
+            && outcome.may_be_replaced()
+            && outcome.result.as_ref().is_some_and(|it| it.blames_host);
         if blames_host && outcome.surprise().is_some() && Some(task.retries) < self.options.retries {
             (task.retries, task.limit) = (task.retries + 1, 1);
             return self.repeat(task, "the host was too busy".to_owned(), is_awaited(&outcome));

@@ -119,6 +119,23 @@ pub(super) fn merge_passes_only_with_every_shard() {
     );
 }
 
+pub(super) fn matrix_passes_only_with_every_shard() {
+    let bench = Bench::new();
+    let matrix = |options: &[&str], code, expected: &str| {
+        let command = ["matrix", "--backend=sim", "--only=move-replica", "--cells=2"];
+        assert_output(&bench.output(&[&command, options].concat()), code, &[expected]);
+    };
+    matrix(&["--shard=1/2", "--out=one"], 0, "1 cell:");
+    matrix(&["--shard=2/2", "--out=two"], 0, "1 cell:");
+    matrix(&["--merge", "one", "two", "--out=all"], 0, "2 cells:");
+    assert_eq!(
+        bench.json("all/summary.json")["cells"].as_array().map(Vec::len),
+        Some(2)
+    );
+    matrix(&["--merge", "one"], 5, "1 of the 2 runs");
+    matrix(&["--shard=2/2", "--out=one", "--resume"], 2, "can only add runs");
+}
+
 pub(super) fn negative_control_must_fail_in_the_expected_way() {
     let bench = bench();
     let control = ["--as-expected", "--set=expect.exit=6"];
@@ -179,6 +196,9 @@ pub(super) fn compare_runs_both_sides_until_it_can_decide() {
         6,
         &["heal_after=3s, 6 runs", "worse: ", "smallest increase"],
     );
+    let summary = bench.json("out/summary.json");
+    assert_eq!(summary["runs"].as_array().map(Vec::len), Some(12));
+    assert!(summary["exit_code"] == 6 && summary["comparison"].is_object());
     assert_output(
         &compare(&["--resume", "--metric=relapses"]),
         2,

@@ -61,6 +61,7 @@ fn untimed_tests() -> Vec<UntimedTest> {
         resume_keeps_a_timeout_and_the_failure_of_a_killed_run,
         resume_keeps_a_crash_at_the_start,
         merge_passes_only_with_every_shard,
+        matrix_passes_only_with_every_shard,
         negative_control_must_fail_in_the_expected_way,
         compare_runs_both_sides_until_it_can_decide);
     add!(two_systems:

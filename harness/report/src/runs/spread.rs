@@ -68,7 +68,7 @@ pub fn spread_table(readings: &Readings) -> String {
             ]
         }));
         // Writing to a String never fails.
-        let _ = writeln!(out, "\n{scenario}, {runs} runs\n{}", aligned(&lines));
+        let _ = writeln!(out, "\n{scenario}, {}\n{}", describe_runs(*runs), aligned(&lines));
     }
     if readings.runs.values().any(|runs| *runs < 6) {
         out.push_str("  a 95 % interval for the median needs at least six runs; use --repeat 6 or more\n");
