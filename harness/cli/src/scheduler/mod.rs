@@ -477,7 +477,7 @@ impl<'a> Scheduler<'a> {
     }
 
     /// Counts an attempt, or discards it and queues its job again.
-    fn on_ended(&mut self, name: &str, ran: Ran, is_awaited: &dyn Fn(&Outcome) -> bool) -> Ended<()> {
+    fn on_ended(&mut self, name: &str, ran: Ran, is_wanted: &dyn Fn(&Outcome) -> bool) -> Ended<()> {
         let Some(Running {
             mut task,
             dir,
@@ -489,6 +489,9 @@ impl<'a> Scheduler<'a> {
         else {
             return Ok(());
         };
+        // Only a search waits for a particular job.
+        let is_search = self.activity.is_some();
+        let is_awaited = |it: &Outcome| is_search && is_wanted(it);
         let mut outcome = match ran {
             Ok((_, ended)) => Outcome::new(task.job.clone(), dir, ended),
             Err(error) if error.may_repeat && self.stopped.is_some() => return Ok(()),
@@ -518,16 +521,11 @@ impl<'a> Scheduler<'a> {
         }
         if !self.is_virtual && together > 1 && may_be_disturbed(&outcome) {
             self.admission.on_disturbed(together);
-            task.limit = if task.limit == usize::MAX {
-                together.div_ceil(2)
-            } else {
-                1
-            };
-            return self.repeat(
-                task,
-                format!("{together} runs at a time may have disturbed it"),
-                is_awaited(&outcome),
-            );
+            // A first repetition fits in with the others. A later one leaves them less room, so it waits until they are done.
+            let is_first = task.limit == usize::MAX;
+            task.limit = if is_first { together - 1 } else { together / 2 };
+            let why = format!("{together} runs at a time may have disturbed it");
+            return self.repeat(task, why, is_first || is_awaited(&outcome));
         }
         let blames_host = outcome.exit == Exit::Inconclusive
             && outcome.may_be_replaced()
@@ -561,12 +559,11 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
-    fn repeat(&mut self, task: Task, why: String, is_awaited: bool) -> Ended<()> {
+    fn repeat(&mut self, task: Task, why: String, is_next: bool) -> Ended<()> {
         note(&format!("{} is not counted and will be repeated: {why}", task.job.name));
         self.journal
             .record(&task.job, State::Discarded(why), self.elapsed_ms())?;
-        // A repetition leaves less room for others, so repetitions come last, unless a search cannot go on without this one.
-        match is_awaited && self.activity.is_some() {
+        match is_next {
             true => self.queue.push_front(task),
             false => self.queue.push_back(task),
         }
