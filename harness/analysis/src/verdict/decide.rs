@@ -73,7 +73,7 @@ pub(super) fn decide(
     }
 
     let mut lag = validity::excessive_lag(&history, &load);
-    let host_was_slow = overload.is_some() || lag.is_some();
+    let host_was_slow = overload.as_ref().is_some_and(|it| it.is_noticeable) || lag.is_some();
     let is_too_close = |it: &BudgetResult| it.verdict == BudgetVerdict::Unknown && it.actual.value().is_some();
     let decisive_lag = lag.take_if(|_| budgets.iter().any(is_too_close));
     let invalid = [
@@ -189,8 +189,8 @@ fn judge_budgets(
     }
     excuse_lag(measured, load, &mut budgets);
     // A moment of overload is named as the cause only if it may have broken a budget.
-    let overload = overload.filter(|it| it.excuse(measured, recovery, &mut budgets) || it.is_sustained());
-    if let Some(overload) = &overload {
+    let mut overload = overload.filter(|it| it.excuse(measured, recovery, &mut budgets) || it.is_sustained());
+    if let Some(overload) = &mut overload {
         overload.widen(measured, recovery);
         // A budget shows the same interval as the table.
         for (budget, widened) in budgets.iter_mut().zip(evaluate_budgets(measured, recovery)) {

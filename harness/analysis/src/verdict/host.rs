@@ -31,6 +31,8 @@ const DISK_REQUESTS: f64 = 4.0;
 const OWN_DISK_RATE_MAX: f64 = 8_000_000.0;
 /// A thread that waits for this share of the time cannot keep up, so queues may grow for as long as that lasts.
 const STARVED_MIN: f64 = 0.75;
+/// A smaller change of a recovery time is below what comparisons and sweeps ever report.
+const NOTICEABLE_MS: f64 = 250.0;
 /// Metrics that are at least as long as any time without a success during a fault.
 const OUTAGE_METRICS: [Metric; 3] = [Metric::Downtime, Metric::WorstGap, Metric::TimeToRecover];
 
@@ -42,6 +44,8 @@ pub(crate) struct Overload {
     sampled_ms: f64,
     /// What was measured, as a sentence.
     pub(crate) cause: String,
+    /// False once [`Self::widen`] has shown that it changed no recovery time by [`NOTICEABLE_MS`] or more.
+    pub(super) is_noticeable: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -109,6 +113,7 @@ impl Overload {
             intervals,
             sampled_ms,
             cause,
+            is_noticeable: true,
         })
     }
 
@@ -216,16 +221,23 @@ impl Overload {
         measured.metrics.recovery(measured.history, margin)
     }
 
-    /// Widens the intervals of the recovery times by the outages that may only be the host's slowness.
-    pub(super) fn widen(&self, measured: Measured<'_>, recovery: &mut BTreeMap<String, SystemRecovery>) {
-        let relaxed = self.relaxed(measured);
+    /// Widens the intervals of the recovery times by the outages that may only be the host's slowness, and notes whether the
+    /// host may have changed any of those times noticeably.
+    pub(super) fn widen(&mut self, measured: Measured<'_>, recovery: &mut BTreeMap<String, SystemRecovery>) {
+        let (relaxed, mut changes_ms) = (self.relaxed(measured), Vec::new());
         // Both analyses have the same rows in the same order.
         for (own, relaxed) in recovery.values_mut().zip(relaxed.values()) {
-            own.rows
-                .iter_mut()
-                .zip(&relaxed.rows)
-                .for_each(|(own, relaxed)| own.lower_limits_to(relaxed));
+            for (own, relaxed) in own.rows.iter_mut().zip(&relaxed.rows) {
+                let before = own.intervals_ms.clone();
+                own.lower_limits_to(relaxed);
+                let times = before.values().zip(own.intervals_ms.values());
+                changes_ms.extend(times.map(|([low, high], [widened, _])| low - widened + self.delay_ms(*high)));
+            }
         }
+        self.is_noticeable = changes_ms
+            .into_iter()
+            .reduce(f64::max)
+            .is_none_or(|ms| ms >= NOTICEABLE_MS);
     }
 }
 

@@ -108,6 +108,29 @@ fn overload_widens_the_interval_of_a_slow_recovery() {
     }
 }
 
+/// The outage of 1.2 s can meet four samples of the host.
+#[test]
+fn host_is_slow_if_its_delays_or_slow_answers_may_show_in_a_recovery_time() {
+    let was_slow = |waited_ms, slow_answers_until_ms| {
+        let sample = HostSample {
+            run_queue_ms: Some(waited_ms),
+            ..busy(1.8)
+        };
+        let analysis = on_host(&script(), "send.worst_gap < 10s", &sample, |events| {
+            let slow = Nanos::from_millis(6200)..Nanos::from_millis(slow_answers_until_ms);
+            for op in each(events, op_mut).filter(|it| slow.contains(&it.intended)) {
+                op.done = op.sent.plus(Duration::from_millis(80));
+            }
+        });
+        assert!(analysis.warnings.iter().any(|it| it.contains("overloaded")));
+        analysis.host_was_slow
+    };
+    assert_eq!(
+        [was_slow(20.0, 0), was_slow(100.0, 0), was_slow(20.0, 12_200)],
+        [false, true, true]
+    );
+}
+
 #[test]
 fn own_load_and_one_busy_processor_excuse_nothing() {
     let own_writes = HostSample {

@@ -72,7 +72,7 @@ pub struct RunResult {
     pub reasons: Vec<Reason>,
     /// Whether `reasons` names the host, so that a quieter one may give another verdict.
     pub blames_host: bool,
-    /// Whether the host was overloaded or the generator lagged, so that the times may be too long. A run can pass despite that.
+    /// Whether the generator lagged, or an overloaded host may have changed a recovery time by 250 ms or more. A run can pass despite that.
     #[serde(default)]
     pub host_was_slow: bool,
     /// Further reasons, which an overloaded host may have caused and which `reasons` only counts.
