@@ -15,7 +15,12 @@ use firedrill_core::{
     target::qualified,
 };
 
-use super::{episode::REACTION, harness_lag::HarnessLag, stage::StageKind, status::TermChanges};
+use super::{
+    episode::{REACTION, start},
+    harness_lag::HarnessLag,
+    stage::StageKind,
+    status::TermChanges,
+};
 use crate::{
     metrics::Series,
     window::{History, SystemView},
@@ -50,6 +55,16 @@ impl Boundary {
 
     fn begun_at(self, began: Option<Nanos>) -> Self {
         Self { began, ..self }
+    }
+
+    /// Returns a stage of no length after `previous`. The step overlapped the earlier stages, so only its upper limit has it.
+    fn hidden_by(self, previous: &Self) -> Self {
+        Self {
+            at: previous.at,
+            earliest: previous.earliest,
+            latest: previous.latest,
+            ..self
+        }
     }
 }
 
@@ -102,8 +117,17 @@ impl<'a> OutageEvidence<'a> {
         let detection = (election.is_some() || found.is_empty())
             .then(|| self.detection(election))
             .flatten();
-        let detected = detection.as_ref().map(|it| it.earliest);
-        found.extend(detection.map(|it| it.begun_at(Some(self.from))));
+        let first_elected = self
+            .milestones(LogMilestone::Election)
+            .map(|it| self.with_lag(it.since))
+            .min();
+        // An election before the first detection, such as a hand-over, may have begun at any time.
+        let detected = detection.as_ref().map(|it| match first_elected {
+            Some(at) if at < it.earliest => self.from,
+            _ => it.earliest,
+        });
+        // The nodes have had time to notice the fault since it began, even while clients were still served.
+        found.extend(detection.map(|it| it.begun_at(Some(start(self.fault)))));
         found.extend(election.map(|it| Boundary {
             kind: detected.map_or(StageKind::Failover, |_| StageKind::Election),
             ..it.boundary.clone().begun_at(detected)
@@ -118,10 +142,11 @@ impl<'a> OutageEvidence<'a> {
         let last = |found: &[Boundary]| found.last().map_or(self.from, |it| it.at);
         if !found.is_empty() {
             let reconnection = self.reconnection(last(&found), elected.as_ref());
-            found.extend(reconnection.map(|it| it.begun_at(election.map(|new| new.boundary.earliest))));
+            let began = election.map(|new| first_elected.unwrap_or(new.boundary.earliest));
+            found.extend(reconnection.map(|it| it.begun_at(began)));
         }
         found.extend(self.sessions_back(last(&found)));
-        found.extend(self.client_timeouts(last(&found)));
+        self.add_overlapping(&mut found, Self::client_timeouts);
         // The new leader was not enough if the outage went on until the heal.
         let ended_outage = |it: &&FaultWindow| {
             it.heal_requested > Some(last(&found)) && it.healed.is_some_and(|at| self.to <= at.plus(REACTION))
@@ -142,7 +167,7 @@ impl<'a> OutageEvidence<'a> {
         found.extend(self.logged_backlog(found.last()));
         // A queue also shrinks when the load ends.
         if self.to < self.history.load_end() {
-            found.extend(self.backlog(last(&found)));
+            self.add_overlapping(&mut found, Self::backlog);
         }
         // If the clients may not have needed the heal, their own steps may have begun with the outage.
         let is_doubtful = |it| self.heals().count() > 1 || !heal_was_needed(self.history, it, self.until);
@@ -155,6 +180,23 @@ impl<'a> OutageEvidence<'a> {
                 .for_each(|it| it.began = Some(self.from));
         }
         found
+    }
+
+    /// Adds the step that `find` sees after the last boundary. `find` returns the step last, after any unexplained time before it.
+    ///
+    /// The earlier stages may have hidden the start of the step, so its upper limit comes from a search of the whole outage.
+    fn add_overlapping(&self, found: &mut Vec<Boundary>, find: fn(&Self, Nanos) -> Vec<Boundary>) {
+        let mut whole = find(self, self.from);
+        let Some(previous) = found.last() else {
+            return found.extend(whole);
+        };
+        let mut later = find(self, previous.at);
+        if let Some(step) = whole.pop() {
+            let began = whole.last().map_or(self.from, |unexplained| unexplained.earliest);
+            let step = later.pop().unwrap_or_else(|| step.hidden_by(previous));
+            later.push(step.begun_at(Some(began)));
+        }
+        found.extend(later);
     }
 
     fn covers(&self, at: Nanos) -> bool {
@@ -221,16 +263,6 @@ impl<'a> OutageEvidence<'a> {
 /// Returns whether there is evidence that clients had to wait for the heal of `fault`: it hit all nodes of its system, or a
 /// dependent node connected to one of its targets between the heal and `until`.
 pub(crate) fn heal_was_needed(history: &History, fault: &FaultWindow, until: Nanos) -> bool {
-    let is_hit = |system: &str, node: &str| {
-        let (name, mut ends) = (
-            qualified(node, system),
-            fault
-                .targets
-                .iter()
-                .flat_map(|it| it.trim_end_matches("/peer").split("->")),
-        );
-        ends.any(|it| it == name || (it == node && system == fault.system))
-    };
     let mut processes = history
         .systems
         .get(&fault.system)
@@ -238,5 +270,15 @@ pub(crate) fn heal_was_needed(history: &History, fault: &FaultWindow, until: Nan
         .flat_map(|it| &it.processes);
     let connections = history.systems.values().flat_map(|it| &it.clues.connections);
     let mut opened = connections.filter(|it| !it.refused && Some(it.at) >= fault.heal_requested && it.since <= until);
-    processes.all(|it| fault.targets.contains(&it.node)) || opened.any(|it| is_hit(&it.to_system, &it.to_node))
+    processes.all(|it| fault.targets.contains(&it.node)) || opened.any(|it| is_hit(fault, &it.to_system, &it.to_node))
+}
+
+/// Returns whether a node is a target of `fault`, or an end of a link that is.
+fn is_hit(fault: &FaultWindow, system: &str, node: &str) -> bool {
+    let name = qualified(node, system);
+    let mut ends = fault
+        .targets
+        .iter()
+        .flat_map(|it| it.trim_end_matches("/peer").split("->"));
+    ends.any(|it| it == name || (it == node && system == fault.system))
 }

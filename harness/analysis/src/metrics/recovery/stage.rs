@@ -103,26 +103,28 @@ pub(super) fn total(
             Measurement::Unresolved
         };
     };
-    let has = |kind| stages.iter().any(|it| it.kind == kind);
-    let may_hide = |other: StageKind| match kind {
+    let may_hide = |other: StageKind, outage: &[Stage]| match kind {
         Unexplained => false,
-        Backoff if other == Fault => !heal_was_needed,
+        Backoff if matches!(other, Fault | Restart) => !heal_was_needed,
         Backoff | Backlog => other == Unexplained,
         // Without its own evidence, the step may have taken any part of the outage, or may never have happened.
-        _ if !has(kind) => other != Served,
+        _ if outage.iter().all(|it| it.kind != kind) => true,
         Detection | Election => matches!(other, Unexplained | Failover | Fault),
         _ => other == Unexplained,
     };
-    let sum = |is_counted: &dyn Fn(StageKind) -> bool, part: fn(&Stage) -> f64| -> f64 {
-        stages
-            .iter()
-            .filter(|it| is_counted(it.kind))
-            .map(part)
-            .fold(0.0, |sum, ms| sum + ms)
-    };
-    let value = sum(&|it| it == kind, |it| it.to_ms - it.from_ms);
-    let low = sum(&|it| it == kind, |it| it.length_interval_ms[0]);
-    let high = sum(&|it| it == kind || may_hide(it), |it| it.length_interval_ms[1]);
+    let [mut value, mut low, mut high] = [0.0; 3];
+    // The evidence of one outage says nothing about its relapse.
+    for outage in stages.split(|it| it.kind == Served) {
+        for stage in outage {
+            let [shortest, longest] = stage.length_interval_ms;
+            if stage.kind == kind {
+                (value, low) = (value + stage.to_ms - stage.from_ms, low + shortest);
+            }
+            if stage.kind == kind || may_hide(stage.kind, outage) {
+                high += longest;
+            }
+        }
+    }
     let high = if stages.is_empty() { whole } else { high.min(whole) };
     Measurement::interval(value, value - low, high - value)
 }

@@ -164,16 +164,7 @@ impl<'a> OutageEvidence<'a> {
         let began = lines.iter().map(|it| self.with_lag(it.since)).min();
         let backlog = self.logged(StageKind::Backlog, last).begun_at(began);
         if let Some(previous) = previous.filter(|it| it.at >= last.at) {
-            // The work overlapped the earlier stages, so only the upper limit has it.
-            let Boundary {
-                at, earliest, latest, ..
-            } = *previous;
-            return vec![Boundary {
-                at,
-                earliest,
-                latest,
-                ..backlog
-            }];
+            return vec![backlog.hidden_by(previous)];
         }
         let unbroken_since = |pause: Duration| {
             let lines = lines.iter().rev();

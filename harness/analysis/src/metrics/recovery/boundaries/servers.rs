@@ -1,13 +1,17 @@
 //! The evidence for the servers' steps: detection, election, heal and restart.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use firedrill_core::{
+    base::{Nanos, log_text},
     history::{FaultScope, FaultWindow, LogLine, ProcessChange, ProcessEvent},
     plan::LogMilestone,
 };
 
-use super::{Boundary, Elected, OutageEvidence};
+use super::{Boundary, Elected, OutageEvidence, is_hit};
 use crate::metrics::recovery::{episode::start, stage::StageKind, status::TermChange};
 
 /// How long a node can be ready before its probe succeeds. A readiness command is repeated at this interval.
@@ -79,8 +83,8 @@ impl<'a> OutageEvidence<'a> {
         let mut lines = Vec::from_iter(self.milestones(LogMilestone::Detection).filter(is_in_time));
         lines.sort_by_key(|it| it.at);
         let (first, last) = (*lines.first()?, *lines.last()?);
-        // A node that another fault has cut off campaigns all the time, so the line of the node that won is the better estimate.
-        let is_shared = self.has_overlapping_fault();
+        // A node that a fault has cut off campaigns all the time, so the line of the node that won is the better estimate.
+        let is_shared = self.has_overlapping_fault() || is_hit(self.fault, &first.system, &first.node);
         let is_of_winner = |it: &&&LogLine| elected.is_some_and(|new| (new.system, new.node) == (&it.system, &it.node));
         let best = lines.iter().find(is_of_winner).filter(|_| is_shared);
         let has_rounds = self
@@ -90,19 +94,36 @@ impl<'a> OutageEvidence<'a> {
             .milestones_of_run(LogMilestone::Detection)
             .any(|it| (start(self.fault)..self.from).contains(&it.at));
         let boundary = self.logged(StageKind::Detection, best.map_or(first, |it| it));
+        let latest = if is_shared || has_rounds {
+            last.at
+        } else {
+            boundary.latest
+        };
         Some(Boundary {
             earliest: if precedes_outage {
                 self.from
             } else {
                 self.with_lag(first.since)
             },
-            latest: if is_shared || has_rounds {
-                last.at
-            } else {
-                boundary.latest
-            },
+            latest: latest.plus(self.time_between_elections(latest)),
             ..boundary
         })
+    }
+
+    /// Returns the longest time after `since` between two `election` lines of one template. It may hold a detection without a line.
+    fn time_between_elections(&self, since: Nanos) -> Duration {
+        let mut spans = BTreeMap::new();
+        for line in self.milestones(LogMilestone::Election).filter(|it| it.at > since) {
+            let (first, last) = spans
+                .entry(log_text::template_id(&line.text))
+                .or_insert((line.at, line.at));
+            (*first, *last) = (line.at.min(*first), line.at.max(*last));
+        }
+        spans
+            .into_values()
+            .map(|(first, last)| last.since(first))
+            .max()
+            .unwrap_or_default()
     }
 
     /// Returns whether another fault was active during the outage.
@@ -132,7 +153,16 @@ impl<'a> OutageEvidence<'a> {
             .into_iter()
             .flat_map(|it| &it.processes);
         let nodes = BTreeSet::from_iter(processes.map(|it| &it.node)).len();
-        let left_majority = fault.effects.scope == FaultScope::Nodes && 2 * fault.targets.len() <= nodes;
+        let is_concurrent = |it: &&FaultWindow| {
+            it.bursts == 0 && it.effective <= fault.heal_requested && it.ended().is_none_or(|at| at > self.from)
+        };
+        let others = self
+            .history
+            .faults_of(&fault.system)
+            .filter(|it| it.effective.is_some());
+        let faults = Vec::from_iter(others.filter(is_concurrent).chain([fault]));
+        let targets = BTreeSet::from_iter(faults.iter().flat_map(|it| &it.targets));
+        let left_majority = faults.iter().all(|it| it.effects.scope == FaultScope::Nodes) && 2 * targets.len() < nodes;
         let is_target = fault.system == elected.system && fault.targets.iter().any(|it| it == elected.node);
         fault.heal_requested <= Some(elected.boundary.at) && (is_target || !left_majority)
     }
@@ -176,12 +206,21 @@ impl<'a> OutageEvidence<'a> {
                 },
             }
         });
-        let first_start = self.starts(ignored).map(|it| it.at).min();
+        let first_start = self.starts(&[]).map(|it| it.at).min();
         let last_restart = restarts.reduce(|a, b| Boundary {
             latest: a.latest.max(b.latest),
             ..if a.at > b.at { a } else { b }
         });
-        let restart = last_restart.map(|it| it.begun_at(first_start));
+        // Nothing proves that the clients did not wait for the restarts that are left out.
+        let has_others = self.starts(&[]).count() > self.starts(ignored).count();
+        let restart = last_restart.map(|it| Boundary {
+            latest: if has_others {
+                it.latest.max(self.until)
+            } else {
+                it.latest
+            },
+            ..it.begun_at(first_start)
+        });
         let heal = awaited.and_then(|fault| {
             let requested = fault.heal_requested?;
             Some(Boundary {

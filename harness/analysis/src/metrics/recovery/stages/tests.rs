@@ -7,6 +7,7 @@ use firedrill_core::{
     plan::LogMilestone::{self, Backlog, Detection, Election, Reconnect, Restart},
 };
 
+use super::{Measurement, Stage, StageKind, total};
 use crate::verdict::{BudgetVerdict, RunAnalysis, analyze_events};
 
 fn line(ms: u64, node: &str, milestone: LogMilestone) -> Event {
@@ -178,7 +179,13 @@ fn budget_on_a_stage_is_not_met_if_the_log_shows_more_of_that_stage() {
     ];
     let hidden = Vec::from_iter(backlog(5500, 600).chain([(5400, Election), (9000, Reconnect)]));
     let late = Vec::from_iter(backlog(8950, 10).chain([(5400, Election), (5500, Reconnect)]));
+    let hand_over = vec![(8000, Election), (8800, Detection), (9000, Election)];
+    let silent_round = vec![(5200, Detection), (5400, Election), (9000, Election)];
+    let two_reconnections = vec![(5400, Election), (8400, Reconnect), (8800, Election), (9000, Reconnect)];
     for (lines, budget) in [
+        (hand_over, "send.election_stage < 1s"),
+        (silent_round, "send.detection_stage < 1s"),
+        (two_reconnections, "send.reconnect_stage < 1s"),
         (two_rounds, "send.detection_stage < 1s"),
         (open_round, "send.election_stage < 1s"),
         (hidden, "send.backlog_stage < 1s"),
@@ -187,6 +194,36 @@ fn budget_on_a_stage_is_not_met_if_the_log_shows_more_of_that_stage() {
         let verdict = analysis(Effect::Refuse, &lines, budget).budgets[0].verdict;
         assert_eq!(verdict, BudgetVerdict::Unknown, "{budget}");
     }
+}
+
+#[test]
+fn backlog_may_be_hidden_by_a_step_that_nobody_waited_for() {
+    let budget = &analysis(Effect::Queue, &[(8950, Election)], "send.backlog_stage < 1s").budgets[0];
+    assert_eq!(budget.verdict, BudgetVerdict::Unknown, "{budget:?}");
+}
+
+#[test]
+fn evidence_of_the_first_outage_does_not_cover_a_relapse() {
+    let stage = |(kind, from_ms, to_ms): (StageKind, f64, f64)| Stage {
+        kind,
+        from_ms,
+        to_ms,
+        end_interval_ms: [to_ms; 2],
+        length_interval_ms: [to_ms - from_ms; 2],
+        evidence: String::new(),
+    };
+    let stages = [
+        (StageKind::Election, 0.0, 300.0),
+        (StageKind::Served, 300.0, 3000.0),
+        (StageKind::Restart, 3000.0, 7000.0),
+    ];
+    let election = total(
+        &stages.map(stage),
+        StageKind::Election,
+        Measurement::count(7000.0),
+        true,
+    );
+    assert_eq!((election.value(), election.high()), (Some(300.0), Some(4300.0)));
 }
 
 /// Returns the verdict on `budget` for an outage from 5 s to 9 s, which follows the last of these `faults`.
@@ -220,6 +257,15 @@ fn detection_may_belong_to_another_fault_that_is_still_active() {
     let verdicts = [&[(5000, 11_000)][..], &[(4000, 11_000), (5000, 11_000)]]
         .map(|faults| verdict_after(faults, lines(), "send.detection_stage < 1s"));
     assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+}
+
+#[test]
+fn detection_may_have_taken_the_time_before_a_late_outage() {
+    let lines = vec![line(5200, "n2", Detection), line(9000, "n2", Election)];
+    assert_eq!(
+        verdict_after(&[(4000, 11_000)], lines, "send.detection_stage < 1s"),
+        BudgetVerdict::Unknown
+    );
 }
 
 #[test]
