@@ -215,8 +215,10 @@ class Plot extends Chart {
     const d = points.map(({ from, to, value }, index) => {
       if (value === null) return "";
       const [left, right] = [this.x(from), this.x(to)], command = (points[index - 1]?.value ?? null) === null ? "M" : "L";
-      // Wide buckets are drawn as steps, which show the resolution. `h0` turns a lone point into a dot.
-      return right - left > 16 ? `${command}${left} ${y(value)}H${right}` : `${command}${(left + right) / 2} ${y(value)}h0`;
+      const middle = (left + right) / 2, isAlone = command === "M" && (points[index + 1]?.value ?? null) === null;
+      // Wide buckets are drawn as steps, which show the resolution. A lone point would be too small to see, so it gets a circle.
+      if (right - left > 16) return `${command}${left} ${y(value)}H${right}`;
+      return isAlone && !dashed ? `M${middle - 1} ${y(value)}a1 1 0 0 0 2 0a1 1 0 0 0 -2 0` : `${command}${middle} ${y(value)}h0`;
     }).join("");
     const stroke = dashed ? { "stroke-dasharray": "2 3", opacity: .7 } : { "stroke-width": 1.6, "stroke-linecap": "round" };
     return { class: colour, d, fill: "none", stroke: "currentColor", "stroke-linejoin": "round", ...stroke };

@@ -23,6 +23,9 @@ function renderLogs() {
   const omitted = logs.omitted ? `; ${logs.omitted} more of the whole run are only in logs/` : "";
   logCard.querySelector("h3 span").textContent = `${lines.length} lines from ${seconds(Math.round(view.from))} to ${seconds(Math.round(view.to))}${omitted}`;
   logCard.hidden = !logs.lines.length;
+  // The list opens just before the first outage, and not on the nodes' start-up.
+  const first = list.children[lines.findIndex(it => it.in_outage)];
+  if (first) list.scrollTop = first.offsetTop - list.firstChild.offsetTop;
 }
 
 function addSystem(system, first) {

@@ -81,6 +81,8 @@ pub(crate) struct Line {
     count: u64,
     /// Whether it is a milestone, or has a template that an outage's explanation lists.
     telling: bool,
+    /// Whether it is from an outage, or from the second before or after one.
+    in_outage: bool,
 }
 
 /// The log lines of a run, in time order.
@@ -122,6 +124,7 @@ pub(crate) fn logs(analysis: &RunAnalysis, from: Nanos) -> Logs {
             text: shortened(&line.text),
             count: line.count,
             telling: line.milestone.is_some() || listed.contains(&template),
+            in_outage: outage.is_some(),
         };
         ((*repeats * if outage.is_some() { 1 } else { 4 }, !shown.telling), shown)
     }));
