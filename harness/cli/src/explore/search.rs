@@ -184,11 +184,13 @@ impl<R: Runner> Search<'_, R> {
         Ok(())
     }
 
-    /// A probe is meant to be harmless, but a violation in it counts like any other.
+    /// A probe is meant to be harmless, but a violation, a crash or a hang in it counts like any other.
     async fn misses_traffic(&mut self, probe: Schedule) -> Ended<bool> {
         let trial = self.run(&probe, "looking for traffic").await?;
         if let Some(failure) = trial.failures.first() {
             self.investigate(failure.clone(), probe, trial.clone()).await?;
+        } else if trial.never_recovered {
+            self.findings.schedules.push((probe, trial.clone()));
         }
         Ok(trial.missed_traffic)
     }
@@ -211,7 +213,7 @@ impl<R: Runner> Search<'_, R> {
         loop {
             let trial = self.run(&control, "control").await?;
             attempts += 1;
-            if trial.no_verdict.is_none() || self.is_exact || attempts == CONTROL_ATTEMPTS {
+            if trial.no_verdict.is_none() || trial.never_recovered || self.is_exact || attempts == CONTROL_ATTEMPTS {
                 return Ok(trial);
             }
         }

@@ -153,7 +153,7 @@ impl Summary {
             text += &format!("  slowest:    {} ({})\n", it.worst_faults, it.worst_file.display());
         }
         for dir in &self.never_recovered {
-            text += &format!("Never recovered, or was cut off: {}\n", dir.display());
+            text += &format!("Never recovered, crashed, or was cut off: {}\n", dir.display());
         }
         for it in &self.violations {
             let limit = if it.is_minimal { "" } else { ", and may shrink further" };

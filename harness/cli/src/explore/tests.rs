@@ -237,6 +237,22 @@ async fn no_fault_is_drawn_on_links_without_traffic() {
 }
 
 #[tokio::test]
+async fn hang_in_the_control_or_in_the_probe_for_traffic_counts() {
+    for hung_run in [1, 2] {
+        let mut runs = 0;
+        let summary = search(|_| {
+            runs += 1;
+            Trial {
+                no_verdict: (runs == hung_run).then(|| "it hung".to_owned()),
+                never_recovered: runs == hung_run,
+                ..Trial::default()
+            }
+        });
+        assert_eq!(summary.await["exit_code"], 5, "{hung_run}");
+    }
+}
+
+#[tokio::test]
 async fn violation_in_the_probe_for_traffic_counts() {
     let (mut runs, failure) = (
         0,

@@ -40,7 +40,7 @@ pub(super) struct Trial {
     pub(super) no_verdict: Option<String>,
     /// The lower limit of its longest time from a heal to full recovery.
     pub(super) recovery_ms: Option<f64>,
-    /// Whether the system was not back at the end, or the run was cut off before that could be seen.
+    /// Whether the system was not back at the end, a node crashed, or the run was cut off before that could be seen.
     pub(super) never_recovered: bool,
     /// Whether it has no verdict, and one of its faults met none of the system's traffic.
     pub(super) missed_traffic: bool,
@@ -90,7 +90,7 @@ impl Trial {
             took_ms: outcome.duration_ms() as u64,
             recovery_ms: times.flatten().map(|[low, _]| low.max(0.0).round()).reduce(f64::max),
             // A time limit ends just those runs in which the system does not come back.
-            never_recovered: outcome.never_recovered() || outcome.result.is_none(),
+            never_recovered: outcome.never_recovered() || outcome.has_crashed() || outcome.result.is_none(),
             failures,
             ..Self::default()
         }

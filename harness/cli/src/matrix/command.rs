@@ -181,7 +181,8 @@ async fn run(args: &Args, scheduler: &mut Scheduler<'_>, jobs: Vec<Job>) -> Ende
         note(&format!("{} ({})", line(&outcome, width), scheduler.progress()));
         if run.exit == Exit::Pass && !args.keep {
             run.prune();
-        } else if !outcome.is_conclusive() && run.may_be_replaced() && !is_virtual && outcome.tries < ATTEMPTS_MAX {
+        } else if run.exit == Exit::Inconclusive && run.may_be_replaced() && !is_virtual && outcome.tries < ATTEMPTS_MAX
+        {
             scheduler.submit(with_next_seed(&run.job))?;
         }
         done.insert(cell, outcome);

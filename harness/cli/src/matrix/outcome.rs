@@ -69,7 +69,7 @@ impl Outcome {
         Exit::from_code(self.exit_code).unwrap_or(Exit::Internal)
     }
 
-    /// Returns whether the run reached a verdict on the system. Other cells are retried.
+    /// Returns whether the run reached a verdict on the system.
     pub(super) fn is_conclusive(&self) -> bool {
         matches!(self.exit(), Exit::Pass | Exit::Budget | Exit::Violation)
     }

@@ -129,7 +129,7 @@ impl Outcome {
         )
     }
 
-    /// Reads the run in `dir`, if it ran to its end, or had already failed when it was interrupted or killed.
+    /// Reads the run in `dir`, if it ran to its end, a node crashed at its start, or it had already failed when it was interrupted or killed.
     pub(crate) fn read(job: &Job, dir: &Path) -> Option<Self> {
         let written = std::fs::read_to_string(dir.join("run.json")).ok();
         let was_analyzed = written.is_some();
@@ -143,7 +143,12 @@ impl Outcome {
             },
         );
         let result = read.result.as_ref()?;
-        let exit = result.completed().filter(|_| was_analyzed).or(read.proven_failure())?;
+        let crash = (result.exit() == Exit::Internal && !result.exits.is_empty()).then_some(Exit::Internal);
+        let exit = result
+            .completed()
+            .filter(|_| was_analyzed)
+            .or(read.proven_failure())
+            .or(crash)?;
         Some(Self {
             exit,
             reasons: read.reasons_for(exit),
@@ -195,7 +200,7 @@ impl Outcome {
     }
 
     /// Returns whether the run did not pass, and one of its nodes exited by itself.
-    pub(super) fn has_crashed(&self) -> bool {
+    pub(crate) fn has_crashed(&self) -> bool {
         self.exit != Exit::Pass && self.result.as_ref().is_some_and(|it| !it.exits.is_empty())
     }
 
@@ -205,7 +210,6 @@ impl Outcome {
     /// could turn a rare bug into a pass. For the same reason, a crash stands, and so does an outage without an end. A run without
     /// a result stands because `--timeout` ends just those runs in which the system does not come back.
     pub(crate) fn may_be_replaced(&self) -> bool {
-        // A node that does not start in time counts as an internal error.
         matches!(self.exit, Exit::Pass | Exit::Inconclusive | Exit::Internal)
             && self.result.is_some()
             && !self.has_crashed()

@@ -165,6 +165,7 @@ impl Journal {
             );
         }
         match (&record.state, Outcome::read(job, &dir)) {
+            (_, Some(failed)) if failed.has_failed() => Ok(Some(failed)),
             (State::Abandoned(code, why), _) => {
                 let exit = Exit::from_code(*code).unwrap_or(Exit::Internal);
                 Ok(Some(Outcome {
@@ -180,14 +181,20 @@ impl Journal {
                     dir.display()
                 ),
             ),
-            // If the batch died before it judged the attempt, a failure still stands.
-            (state, outcome) => Ok(outcome.filter(|it| *state == State::Counted || it.has_failed())),
+            // If the batch died before it judged the attempt, a crash or an outage without an end still stands.
+            (state, outcome) => Ok(outcome.filter(|it| *state == State::Counted || !it.may_be_replaced())),
         }
     }
 
     /// Copies the runs of the batch in `shard`. Each must be among `jobs` and new, so that no failure is left out.
     pub(super) fn merge(&mut self, shard: &Path, jobs: &[Job]) -> Ended<()> {
         let (records, _) = read(shard, &self.header)?;
+        for record in &records {
+            if let State::Discarded(why) = &record.state {
+                self.discarded
+                    .insert(shard.join(record.dir()).display().to_string(), why.clone());
+            }
+        }
         for record in BTreeMap::from_iter(records.into_iter().map(|it| (it.job.clone(), it))).into_values() {
             let from = shard.join(record.dir());
             let shown = from.display();

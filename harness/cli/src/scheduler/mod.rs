@@ -397,16 +397,25 @@ impl<'a> Scheduler<'a> {
             if let Some(usage) = Usage::read() {
                 self.admission.observe(now_ms, usage, running);
             }
-            let is_late = |it: &&mut Running| {
-                self.options
-                    .timeout
-                    .is_some_and(|limit| now_ms > it.started_ms + limit.as_millis())
-            };
-            for late in self.running.values_mut().filter(is_late) {
-                late.has_timed_out = true;
-                late.abort();
+            if let Err(exit) = self.end_late_runs(now_ms) {
+                self.stop(exit, "the batch could not record a run".to_owned());
             }
         }
+    }
+
+    /// The journal gets the timeout at once, so that an interruption during the heal gives the run no second chance.
+    fn end_late_runs(&mut self, now_ms: u64) -> Ended<()> {
+        let Some(limit) = self.options.timeout else {
+            return Ok(());
+        };
+        let is_late = |it: &&mut Running| !it.has_timed_out && now_ms > it.started_ms + limit.as_millis();
+        for late in self.running.values_mut().filter(is_late) {
+            late.has_timed_out = true;
+            late.abort();
+            let state = State::Abandoned(Exit::Inconclusive.code(), took_too_long(limit));
+            self.journal.record(&late.task.job, state, now_ms)?;
+        }
+        Ok(())
     }
 
     async fn executor(&mut self) -> Ended<Rc<Executor>> {
@@ -439,6 +448,8 @@ impl<'a> Scheduler<'a> {
                 break;
             };
             let job = task.job.clone();
+            // An earlier summary would call the batch complete even if it is killed now.
+            let _ = fs::remove_file(self.root().join(SUMMARY));
             let dir = self.journal.record(&job, State::Started, now_ms)?;
             if let Some(text) = &job.generated {
                 let written = fs::create_dir_all(Path::new(&job.path).with_file_name(""))
@@ -511,8 +522,12 @@ impl<'a> Scheduler<'a> {
             match (outcome.proven_failure(), self.options.timeout.filter(|_| has_timed_out)) {
                 (Some(failure), _) => (outcome.exit, outcome.reasons) = (failure, outcome.reasons_for(failure)),
                 (None, Some(limit)) => {
-                    let why = format!("it took longer than --timeout {limit}");
-                    return self.abandon(Outcome::abandoned(task.job, outcome.dir, Exit::Inconclusive, why));
+                    return self.abandon(Outcome::abandoned(
+                        task.job,
+                        outcome.dir,
+                        Exit::Inconclusive,
+                        took_too_long(limit),
+                    ));
                 }
                 // The batch itself ended this run.
                 (None, None) if self.stopped.is_some() => return Ok(()),
@@ -521,9 +536,9 @@ impl<'a> Scheduler<'a> {
         }
         if !self.is_virtual && together > 1 && may_be_disturbed(&outcome) {
             self.admission.on_disturbed(together);
-            // A first repetition fits in with the others. A later one leaves them less room, so it waits until they are done.
+            // A first repetition fits in with the others. The second runs alone, so it waits until they are done.
             let is_first = task.limit == usize::MAX;
-            task.limit = if is_first { together - 1 } else { together / 2 };
+            task.limit = if is_first { together - 1 } else { 1 };
             let why = format!("{together} runs at a time may have disturbed it");
             return self.repeat(task, why, is_first || is_awaited(&outcome));
         }
@@ -532,12 +547,13 @@ impl<'a> Scheduler<'a> {
             && outcome.result.as_ref().is_some_and(|it| it.blames_host);
         if blames_host && outcome.surprise().is_some() && Some(task.retries) < self.options.retries {
             (task.retries, task.limit) = (task.retries + 1, 1);
-            return self.repeat(task, "the host was too busy".to_owned(), is_awaited(&outcome));
+            let why = format!("the host was too busy ({})", outcome.reasons.join("; "));
+            return self.repeat(task, why, is_awaited(&outcome));
         }
         if outcome.result.as_ref().is_some_and(|it| it.completed().is_some()) {
             self.journal.record(&task.job, State::Counted, self.elapsed_ms())?;
-        } else if outcome.exit == Exit::Internal && outcome.has_crashed() {
-            // A resumption must not give a node that crashed at its start a second chance.
+        } else if outcome.exit == Exit::Internal {
+            // A resumption must not give a node that crashed at its start a second chance, or lead a search another way.
             return self.abandon(outcome);
         }
         if outcome.exit == Exit::HealFailed {
@@ -569,6 +585,10 @@ impl<'a> Scheduler<'a> {
         }
         Ok(())
     }
+}
+
+fn took_too_long(limit: HumanDuration) -> String {
+    format!("it took longer than --timeout {limit}")
 }
 
 impl Running {

@@ -244,5 +244,10 @@ pub(super) fn resume_keeps_a_crash_at_the_start() {
     for expected in ["exit 3", "already finished"] {
         let output = bench.output(&["run", "scenario.yaml", "--repeat=2", "--out=out", "--resume"]);
         assert_output(&output, 1, &[expected]);
+        assert_output(
+            &bench.output(&["run", "scenario.yaml", "--out=one", "--resume"]),
+            1,
+            &[expected],
+        );
     }
 }
