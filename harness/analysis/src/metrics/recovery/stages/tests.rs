@@ -1,7 +1,9 @@
+use std::time::Duration;
+
 use firedrill_core::{
     base::Nanos,
     history::{
-        Class, Event, LogLine, ProcessChange, ProcessEvent,
+        Class, Event, LogLine, Operation, Outcome, ProcessChange, ProcessEvent,
         synthetic::{Effect, OutageSpec, Script},
     },
     plan::LogMilestone::{self, Backlog, Detection, Election, Reconnect, Restart},
@@ -226,7 +228,7 @@ fn evidence_of_the_first_outage_does_not_cover_a_relapse() {
     assert_eq!((election.value(), election.high()), (Some(300.0), Some(4300.0)));
 }
 
-/// Returns the verdict on `budget` for an outage from 5 s to 9 s, which follows the last of these `faults`.
+/// Returns the verdict on `budget` for an outage from 5 s to 9 s, which follows the last of these `faults`. The first hits n1, and the second n2.
 fn verdict_after(faults: &[(u64, u64)], lines: Vec<Event>, budget: &str) -> BudgetVerdict {
     let script = |times: &[(u64, u64)]| Script {
         outages: Vec::from_iter(times.iter().map(|it| OutageSpec::ms(it.0, it.1, Effect::Refuse))),
@@ -235,12 +237,12 @@ fn verdict_after(faults: &[(u64, u64)], lines: Vec<Event>, budget: &str) -> Budg
     let (mut header, mut events) = (script(faults).header(), script(&[(5000, 9000)]).events());
     header.plan.expect.recovery = vec![budget.parse().unwrap()];
     events.retain(|it| !matches!(it, Event::Fault(_) | Event::Process(_)));
-    events.extend(
-        script(faults)
-            .events()
-            .into_iter()
-            .filter(|it| matches!(it, Event::Fault(_))),
-    );
+    for event in script(faults).events() {
+        if let Event::Fault(mut fault) = event {
+            fault.targets = vec![format!("n{}", &fault.id[..1])];
+            events.push(Event::Fault(fault));
+        }
+    }
     events.extend(lines);
     analyze_events(header, events, None).budgets[0].verdict
 }
@@ -257,6 +259,56 @@ fn detection_may_belong_to_another_fault_that_is_still_active() {
     let verdicts = [&[(5000, 11_000)][..], &[(4000, 11_000), (5000, 11_000)]]
         .map(|faults| verdict_after(faults, lines(), "send.detection_stage < 1s"));
     assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+}
+
+#[test]
+fn detection_by_the_target_itself_may_not_be_the_decisive_one() {
+    let lines = vec![
+        line(5100, "n1", Detection),
+        line(8900, "n2", Detection),
+        line(9000, "n2", Election),
+    ];
+    assert_eq!(
+        verdict_after(&[(5000, 11_000)], lines, "send.detection_stage < 1s"),
+        BudgetVerdict::Unknown
+    );
+}
+
+#[test]
+fn election_waits_for_a_restart_if_two_faults_together_take_the_majority() {
+    let starts = [start(5200, "n2"), start(5500, "n1")];
+    let lines = [
+        line(5300, "n2", Restart),
+        line(8800, "n1", Restart),
+        line(9000, "n2", Election),
+    ];
+    let events = starts.into_iter().chain(lines).collect();
+    let verdict = verdict_after(&[(5000, 5500), (5050, 5200)], events, "send.restart_stage < 1s");
+    assert_eq!(verdict, BudgetVerdict::Fail);
+}
+
+#[test]
+fn backoff_may_be_hidden_by_an_election_that_nobody_waited_for() {
+    let script = Script {
+        outages: vec![OutageSpec::ms(5000, 11_000, Effect::Slow(1.0))],
+        ..Script::default()
+    };
+    let (mut header, mut events) = (script.header(), script.events());
+    header.plan.expect.recovery = vec!["send.backoff_stage < 1s".parse().unwrap()];
+    let is_held = |it: &Operation| {
+        it.id.is_multiple_of(3) && (Nanos::from_millis(5000)..Nanos::from_millis(9000)).contains(&it.sent)
+    };
+    for event in &mut events {
+        if let Event::Op(attempt) = event
+            && is_held(attempt)
+        {
+            (attempt.node, attempt.error) = (Some("n1".to_owned()), Some("deadline".to_owned()));
+            (attempt.outcome, attempt.done) = (Outcome::Unknown, attempt.sent.plus(Duration::from_secs(2)));
+        }
+    }
+    events.push(line(8700, "n2", Election));
+    let budget = &analyze_events(header, events, None).budgets[0];
+    assert!(budget.actual.high() > Some(3000.0), "{budget:?}");
 }
 
 #[test]
