@@ -31,7 +31,7 @@ const DISK_REQUESTS: f64 = 4.0;
 const OWN_DISK_RATE_MAX: f64 = 8_000_000.0;
 /// A thread that waits for this share of the time cannot keep up, so queues may grow for as long as that lasts.
 const STARVED_MIN: f64 = 0.75;
-/// A smaller change of a recovery time is below what comparisons and sweeps ever report.
+/// The smallest tolerance of a comparison of times.
 const NOTICEABLE_MS: f64 = 250.0;
 /// Metrics that are at least as long as any time without a success during a fault.
 const OUTAGE_METRICS: [Metric; 3] = [Metric::Downtime, Metric::WorstGap, Metric::TimeToRecover];
