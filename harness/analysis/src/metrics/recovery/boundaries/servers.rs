@@ -1,12 +1,9 @@
 //! The evidence for the servers' steps: detection, election, heal and restart.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use firedrill_core::{
-    base::{Nanos, log_text},
+    base::Nanos,
     history::{FaultScope, FaultWindow, LogLine, ProcessChange, ProcessEvent},
     plan::LogMilestone,
 };
@@ -110,20 +107,13 @@ impl<'a> OutageEvidence<'a> {
         })
     }
 
-    /// Returns the longest time after `since` between two `election` lines of one template. It may hold a detection without a line.
+    /// Returns the time from the first to the last `election` line after `since`. Any two lines may belong to two elections, and
+    /// the second election may have had a detection without a line.
     fn time_between_elections(&self, since: Nanos) -> Duration {
-        let mut spans = BTreeMap::new();
-        for line in self.milestones(LogMilestone::Election).filter(|it| it.at > since) {
-            let (first, last) = spans
-                .entry(log_text::template_id(&line.text))
-                .or_insert((line.at, line.at));
-            (*first, *last) = (line.at.min(*first), line.at.max(*last));
-        }
-        spans
-            .into_values()
-            .map(|(first, last)| last.since(first))
-            .max()
-            .unwrap_or_default()
+        let lines = || self.milestones(LogMilestone::Election).filter(|it| it.at >= since);
+        let first = lines().map(|it| if it.count > 1 { it.since.max(since) } else { it.at });
+        let span = first.min().zip(lines().map(|it| it.at).max());
+        span.map(|(first, last)| last.since(first)).unwrap_or_default()
     }
 
     /// Returns whether another fault was active during the outage.

@@ -13,13 +13,17 @@ use super::{Measurement, Stage, StageKind, total};
 use crate::verdict::{BudgetVerdict, RunAnalysis, analyze_events};
 
 fn line(ms: u64, node: &str, milestone: LogMilestone) -> Event {
+    line_with_text(ms, node, milestone, &format!("{milestone:?}"))
+}
+
+fn line_with_text(ms: u64, node: &str, milestone: LogMilestone, text: &str) -> Event {
     Event::custom(LogLine {
         at: Nanos::from_millis(ms),
         since: Nanos::from_millis(ms - 10),
         count: 1,
         system: "main".to_owned(),
         node: node.to_owned(),
-        text: format!("12:00:{ms} {milestone:?}"),
+        text: format!("12:00:{ms} {text}"),
         milestone: Some(milestone),
     })
 }
@@ -272,6 +276,20 @@ fn detection_by_the_target_itself_may_not_be_the_decisive_one() {
         verdict_after(&[(5000, 11_000)], lines, "send.detection_stage < 1s"),
         BudgetVerdict::Unknown
     );
+}
+
+#[test]
+fn second_election_may_hide_a_detection_whatever_its_line_says() {
+    // Lines that are read together have the same time.
+    for first_election_ms in [5200, 5400] {
+        let lines = vec![
+            line(5200, "n2", Detection),
+            line_with_text(first_election_ms, "n2", Election, "won the vote"),
+            line_with_text(9000, "n3", Election, "took over"),
+        ];
+        let verdict = verdict_after(&[(5000, 11_000)], lines, "send.detection_stage < 1s");
+        assert_eq!(verdict, BudgetVerdict::Unknown, "{first_election_ms}");
+    }
 }
 
 #[test]
