@@ -189,7 +189,14 @@ impl Overload {
         recovery: &BTreeMap<String, SystemRecovery>,
         budgets: &mut [BudgetResult],
     ) -> bool {
-        let (mut relaxed, mut any) = (None, false);
+        // The intervals of these metrics already allow for a backlog that the host may have caused.
+        let is_about_backlog = |it: Expr| matches!(it.metric.id, Metric::Drained | Metric::TimeToFullRecovery);
+        let is_too_close = |it: &&BudgetResult| it.verdict == BudgetVerdict::Unknown && it.actual.value().is_some();
+        let mut any = budgets
+            .iter()
+            .filter(is_too_close)
+            .any(|it| it.expr.parse().is_ok_and(is_about_backlog));
+        let mut relaxed = None;
         for (index, expr, budget) in exceeded(budgets) {
             let floor = self.outage_floor_ms(recovery, &expr);
             if floor > 0.0 && !expr.holds(floor) {

@@ -2,6 +2,8 @@
 //!
 //! For example, an hour on an idle host is one sample for each phase of the run.
 
+use std::{ops::Range, time::Duration};
+
 use firedrill_core::{
     base::{Nanos, millis},
     history::HostSample,
@@ -40,6 +42,14 @@ pub(crate) fn steal(sample: &HostSample) -> Option<f64> {
 /// Returns the disk's latency, if it is high.
 pub(crate) fn slow_disk_ms(sample: &HostSample) -> Option<f64> {
     sample.disk_latency_ms.filter(|ms| *ms >= DISK_LATENCY_MS_MIN)
+}
+
+/// Returns for how much of the time `during` other programs or the hypervisor kept the run from its processors.
+pub(crate) fn time_short_of_processors(samples: &[HostSample], during: Range<Nanos>) -> Duration {
+    let short = samples.iter().filter(|it| cpu_delay_ms(it).or(steal(it)).is_some());
+    short
+        .map(|it| it.at.min(during.end).since(it.from.max(during.start)))
+        .sum()
 }
 
 /// Adds `next` to `samples`. The current phase began at `phase_start`.

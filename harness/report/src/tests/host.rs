@@ -286,3 +286,20 @@ fn too_little_traffic_is_not_blamed_on_the_host() {
         analysis.reasons
     );
 }
+
+/// The fault ends at 6.2 s. Deliveries pause again from 12 s to 12.6 s.
+#[test]
+fn late_backlog_is_inconclusive_only_if_the_host_was_overloaded_just_then() {
+    let ends = [12_000, 9000].map(|overloaded_ms| {
+        let analysis = on_host(&script(), "deliver.drained < 2s", &busy(1.8), |events| {
+            let overloaded = Nanos::from_millis(overloaded_ms)..Nanos::from_millis(overloaded_ms + 1000);
+            events.retain(|it| !matches!(it, Event::Host(sample) if !overloaded.contains(&sample.from)));
+            let pause = Nanos::from_millis(12_000)..Nanos::from_millis(12_600);
+            for delivery in each(events, delivered_mut).filter(|it| pause.contains(&it.at)) {
+                delivery.at = pause.end;
+            }
+        });
+        (analysis.exit(), analysis.blames_host)
+    });
+    assert_eq!(ends, [(Exit::Inconclusive, true), (Exit::Budget, false)]);
+}

@@ -2,16 +2,22 @@
 
 use std::{ops::Range, time::Duration};
 
-use firedrill_core::base::{Nanos, Reorder, millis};
+use firedrill_core::{
+    base::{Nanos, Reorder, millis},
+    history::HostSample,
+};
 
-use crate::metrics::{
-    Measurement,
-    recovery::{
-        episode::Episode,
-        harness_lag::{HarnessLag, STALL_THRESHOLD},
-        sample::StoredSample,
-        sample_index::SampleIndex,
+use crate::{
+    metrics::{
+        Measurement,
+        recovery::{
+            episode::Episode,
+            harness_lag::{HarnessLag, STALL_THRESHOLD},
+            sample::StoredSample,
+            sample_index::SampleIndex,
+        },
     },
+    window::host::time_short_of_processors,
 };
 
 /// A backlog that forms after the heal counts if it lasts this long and exceeds twice the usual level. Less is jitter.
@@ -202,6 +208,7 @@ impl BacklogBuilder {
 /// for the last time, to its highest level of the steady phase. `None` without a heal or without acknowledged messages.
 pub(crate) fn drained(
     harness_lag: &HarnessLag,
+    host: &[HostSample],
     episode: &Episode,
     samples: &SampleIndex<'_>,
     backlog: Option<&Backlog>,
@@ -233,15 +240,20 @@ pub(crate) fn drained(
     let begun = backlog
         .excursions
         .partition_point(|it| it.0 <= healed.max(episode.horizon));
-    let last_excursion = backlog.excursions[..begun].iter().rfind(|(since, until, peak)| {
+    let mut excursions = backlog.excursions[..begun].iter().filter(|(since, until, peak)| {
         *since <= healed
             || (*since < episode.horizon && until.since(*since) >= BACKLOG_MIN && *peak > 2 * backlog.usual_level)
     });
-    let ends = backlog.latest_delivery[..parts]
+    let delivered = backlog.latest_delivery[..parts]
         .iter()
         .chain(delayed.chain(overdue).map(|(_, shown)| shown))
-        .chain(last_excursion.map(|(_, until, _)| until));
-    match ends.copied().fold(healed, Nanos::max) {
+        .fold(healed, |latest, shown| latest.max(*shown));
+    let with_excursion = |last: Option<&(Nanos, Nanos, i64)>| last.map_or(delivered, |it| delivered.max(it.1));
+    // A new backlog that lasted only while the host was overloaded may not be the system's, so the lower limit leaves it out.
+    let without_host = with_excursion(excursions.clone().rfind(|(since, until, _)| {
+        *since <= healed || until.since(*since) >= BACKLOG_MIN + time_short_of_processors(host, *since..*until)
+    }));
+    match with_excursion(excursions.next_back()) {
         NEVER => Measurement::Never,
         // An earlier segment has measured it.
         drained if drained < episode.segment_start => Measurement::None,
@@ -254,7 +266,7 @@ pub(crate) fn drained(
             let lag = Nanos(harness_lag.at(drained)).as_millis_f64();
             Measurement::interval(
                 millis(drained.since(healed)),
-                lag + millis(backlog.usual_delay),
+                lag + millis(backlog.usual_delay + drained.since(without_host)),
                 millis(unseen),
             )
         }

@@ -806,7 +806,7 @@ impl RowBuilder<'_> {
         if self.class != Class::Deliver {
             return Measurement::None;
         }
-        drained(self.harness_lag, episode, &self.index, self.backlog)
+        drained(self.harness_lag, &self.history.host, episode, &self.index, self.backlog)
     }
 
     /// Returns how much downtime the episode may have outside its outages, in small interruptions and short stalls.
