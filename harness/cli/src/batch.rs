@@ -234,7 +234,6 @@ impl Results<'_> {
     pub(crate) fn publish(&self, format: Format) -> Ended {
         let (exit, readings, sweeps) = (self.exit(), self.readings(), self.sweeps());
         let own = json!({
-            "excluded": readings.excluded,
             "inconclusive": readings.inconclusive,
             "metrics": spreads(&readings),
             "sweeps": sweeps,

@@ -192,19 +192,21 @@ impl Args {
 
     /// Returns the runs of one scenario. The settings take turns, so that a drift of the host affects all alike.
     fn jobs(&self, loaded: &LoadedScenario, axes: &[Axis]) -> Ended<Vec<Job>> {
-        let combinations = settings::combinations(loaded, axes)?;
-        for it in &combinations {
-            scenarios::check_runnable(it, &self.backend, self.is_local())?;
+        let mut combinations = Vec::new();
+        for it in settings::combinations(loaded, axes)? {
+            let plan = scenarios::check_runnable(&it, &self.backend, self.is_local())?;
+            combinations.push((it, plan.steps_end_ms()));
         }
         let first = self.seed.or(loaded.scenario.seed).unwrap_or(1);
         let seeds = (0..self.repeat.unwrap_or(loaded.scenario.repeat)).map(|offset| first.wrapping_add(offset.into()));
-        let job = |it: &LoadedScenario, seed| {
+        let job = |(it, steps_ms): &(LoadedScenario, u64), seed| {
             let expect = &it.scenario.expect;
             let expected = self
                 .as_expected
                 .then(|| (expect.exit.unwrap_or(0), expect.violates.clone()));
             Job {
                 expected,
+                steps_ms: *steps_ms,
                 ..Job::new(it, seed)
             }
         };
@@ -416,6 +418,7 @@ async fn run_batch(
                 rank.insert(job.name.clone(), (place, job.seed));
                 scheduler.submit(job)?;
             }
+            scheduler.put_longest_first(batch::is_sweep(&jobs));
             while let Some(outcome) = scheduler.next().await {
                 on_outcome(args, &mut scheduler, &outcome, shows_each_run)?;
                 search

@@ -111,12 +111,12 @@ pub(crate) fn load_variant(path: &Path, profile: &str, system: Option<&str>) -> 
     })
 }
 
-/// Checks that this build can run a scenario on `backend`, and with `is_local` that this machine can.
-pub(crate) fn check_runnable(loaded: &LoadedScenario, backend: &str, is_local: bool) -> Ended<()> {
+/// Checks that this build can run a scenario on `backend`, and with `is_local` that this machine can. Returns the plan.
+pub(crate) fn check_runnable(loaded: &LoadedScenario, backend: &str, is_local: bool) -> Ended<firedrill::plan::Plan> {
     let plan = firedrill::plan::plan(loaded, None, backend);
     let plan = plan.or_else(|error| fail(error.exit(), format!("{}: {error}", loaded.path)))?;
     let missing = is_local.then(|| firedrill::plan::missing(&plan)).flatten();
-    missing.map_or(Ok(()), |missing| {
+    missing.map_or(Ok(plan), |missing| {
         fail(Exit::Capability, format!("{}: {missing}", loaded.path))
     })
 }

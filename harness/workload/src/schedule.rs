@@ -38,7 +38,7 @@ impl Schedule {
     /// # Errors
     /// Fails if a rate is not above 0 and at most 1 000 000 per second, or a step schedule has no steps.
     pub fn new(spec: &ScheduleSpec, start: Nanos, streams: &RngStreams, name: &str) -> Result<Self, ScheduleError> {
-        for rate in rates(spec) {
+        for rate in spec.rates() {
             if !(rate > 0.0 && rate <= PER_S_MAX) {
                 return Err(ScheduleError(format!(
                     "invalid rate of {rate} per second: use one above 0 and at most {PER_S_MAX}"
@@ -73,15 +73,6 @@ impl Schedule {
             }
         };
         nanos(self.start + after)
-    }
-}
-
-/// Returns each rate that the schedule names, in operations per second.
-pub(crate) fn rates(spec: &ScheduleSpec) -> Vec<f64> {
-    match spec {
-        ScheduleSpec::Constant(rate) | ScheduleSpec::Poisson(rate) => vec![rate.per_s()],
-        ScheduleSpec::Ramp(ramp) => vec![ramp.from.per_s(), ramp.to.per_s()],
-        ScheduleSpec::Steps(steps) => steps.iter().map(|step| step.rate.per_s()).collect(),
     }
 }
 

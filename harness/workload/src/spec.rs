@@ -237,6 +237,16 @@ impl ScheduleSpec {
     pub const fn constant(per_s: f64) -> Self {
         Self::Constant(Rate::new(per_s))
     }
+
+    /// Returns each rate that the schedule names, in order and in operations per second.
+    #[must_use]
+    pub fn rates(&self) -> Vec<f64> {
+        match self {
+            Self::Constant(rate) | Self::Poisson(rate) => vec![rate.per_s()],
+            Self::Ramp(ramp) => vec![ramp.from.per_s(), ramp.to.per_s()],
+            Self::Steps(steps) => steps.iter().map(|step| step.rate.per_s()).collect(),
+        }
+    }
 }
 
 /// A linear change of rate.

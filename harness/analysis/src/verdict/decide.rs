@@ -200,7 +200,7 @@ fn judge_budgets(
     (budgets, overload)
 }
 
-/// Returns what went wrong in the harness itself, or in a driver.
+/// Returns what went wrong in the harness itself or in a driver, and the nodes for which the harness gave up waiting.
 fn mishaps(history: &History) -> Vec<Reason> {
     let unhealed = history.faults.iter().filter(|it| it.bursts == 0).filter_map(|fault| {
         let why = fault.heal_failed.as_ref()?;
@@ -209,6 +209,7 @@ fn mishaps(history: &History) -> Vec<Reason> {
     let noted = history.harness.iter().filter_map(|event| match event.kind {
         HarnessKind::Interrupted => Some(Cause::Interrupted.because(format!("interrupted: {}", event.text))),
         HarnessKind::DriverFailed => Some(Cause::DriverFailed.because(&event.text)),
+        HarnessKind::TimedOut => Some(Cause::NodeTimedOut.because(&event.text)),
         HarnessKind::Dirty => Some(Cause::CleanupFailed.because(&event.text)),
         HarnessKind::Failure => Some(Cause::HarnessFailed.because(format!("the harness failed: {}", event.text))),
         _ => None,

@@ -33,6 +33,8 @@ pub enum Cause {
     InvalidRun,
     /// The host was overloaded, which may explain every reason after this one.
     HostOverloaded,
+    /// A node did not start or stop in time, or was not ready at the end. It may hang, so a batch does not repeat the run.
+    NodeTimedOut,
     /// The measurements are incomplete or unreliable. For example, an outage has no fault that explains it.
     Unreliable,
     /// The generator lagged, and that leaves a budget undecided.
@@ -90,6 +92,7 @@ impl Cause {
             Self::StopUnconfirmed    => (Exit::Inconclusive, Answers,   Unrelated),
             Self::InvalidRun         => (Exit::Inconclusive, WholeLoad, Unrelated),
             Self::HostOverloaded     => (Exit::Inconclusive, WholeLoad, Blamed),
+            Self::NodeTimedOut       => (Exit::Inconclusive, WholeLoad, MayExplain),
             Self::Unreliable         => (Exit::Inconclusive, WholeLoad, MayExplain),
             Self::GeneratorLagged    => (Exit::Inconclusive, WholeLoad, Blamed),
             Self::CheckUndecided     => (Exit::Inconclusive, WholeLoad, MayExplain),
@@ -238,7 +241,7 @@ pub(super) fn rank(mut reasons: Vec<Reason>, circumstances: Circumstances) -> Ra
 mod tests {
     use super::{Cause::*, *};
 
-    const ALL: [Cause; 15] = [
+    const ALL: [Cause; 16] = [
         Interrupted,
         CleanupFailed,
         HarnessFailed,
@@ -248,6 +251,7 @@ mod tests {
         StopUnconfirmed,
         InvalidRun,
         HostOverloaded,
+        NodeTimedOut,
         Unreliable,
         GeneratorLagged,
         CheckUndecided,

@@ -45,7 +45,7 @@ pub(super) fn main(args: &Args) -> Ended {
     })?;
     sides
         .iter()
-        .try_for_each(|it| scenarios::check_runnable(it, backend, args.scheduler.is_local(backend)))?;
+        .try_for_each(|it| scenarios::check_runnable(it, backend, args.scheduler.is_local(backend)).map(drop))?;
     let root = batch::directory(args.out.as_deref(), "compare")?;
     // With other metrics or seeds, a resumption could decide without some of the finished runs.
     let metrics = Vec::from_iter(args.wanted().iter().map(|it| it.name())).join(",");
@@ -113,7 +113,7 @@ async fn run(
         }
         loop {
             if scheduler.elapsed_ms() >= limit_ms || readings[1].violated > 0 {
-                scheduler.withdraw(|_| false);
+                scheduler.withdraw_except(&[]);
             }
             let Some(outcome) = scheduler.next().await else { break };
             note(&format!("{} ({})", batch::line(&outcome), scheduler.progress()));

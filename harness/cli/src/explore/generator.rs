@@ -292,8 +292,8 @@ impl Generator {
     }
 
     /// Returns a step that begins at `start`. Most last long enough for a failover.
-    fn step(&self, choice: &Choice, start: (&str, Value), rng: &mut impl Rng) -> Value {
-        let (mut step, longest) = (choice.step.clone(), self.model.longest.as_millis() / 100);
+    fn step(choice: &Choice, start: (&str, Value), rng: &mut impl Rng) -> Value {
+        let (mut step, longest) = (choice.step.clone(), choice.model.longest.as_millis() / 100);
         step[start.0] = start.1;
         if choice.kind.heals {
             let range = if rng.random_ratio(2, 3) {
@@ -308,20 +308,18 @@ impl Generator {
 
     /// Returns a variation of a schedule, to see whether its recovery can be slower still.
     pub(super) fn vary(&self, schedule: &Schedule, seed: u64) -> Schedule {
+        let longest_ms = |step: &Value| {
+            let of_system = self.choices.iter().find(|it| it.step["system"] == step["system"]);
+            of_system.map_or(&self.model, |it| &it.model).longest.as_millis()
+        };
         schedule
-            .varied(
-                self.model.longest.as_millis(),
-                &mut RngStreams::new(seed).stream("explore"),
-            )
+            .varied(longest_ms, &mut RngStreams::new(seed).stream("explore"))
             .with("seed", seed.into())
     }
 
     /// Returns the scenario's own steps with up to `count` random faults. The first may fall among those steps.
     pub(super) fn draw(&mut self, seed: u64, count: usize) -> Schedule {
-        let (rng, longest_ms) = (
-            &mut RngStreams::new(seed).stream("explore"),
-            self.model.longest.as_millis(),
-        );
+        let rng = &mut RngStreams::new(seed).stream("explore");
         let (mut steps, mut drawn, mut undrawn) = (self.base.steps().to_vec(), Vec::new(), self.undrawn.clone());
         let can_interfere = |_, it: &Choice| {
             it.kind.heals && it.hits() == 1 && !it.needs_leader() && (self.only_migrates || !it.stops_nodes())
@@ -336,7 +334,7 @@ impl Generator {
                 .position(|it| millis(&it["at"]).is_none_or(|own| own > at_ms));
             steps.insert(
                 place.unwrap_or(steps.len()),
-                self.step(&self.choices[index], ("at", duration(at_ms)), rng),
+                Self::step(&self.choices[index], ("at", duration(at_ms)), rng),
             );
             drawn.push(&self.choices[index]);
         }
@@ -360,8 +358,9 @@ impl Generator {
                     json!({ "event": WhenEvent::Recovered, "timeout": duration(lasts_ms + self.settle_ms) }),
                 ),
             };
-            let step = self.step(first, start, rng);
+            let step = Self::step(first, start, rng);
             let first_ms = millis(&step["heal_after"]).unwrap_or(MIGRATION_MS);
+            let longest_ms = first.model.longest.as_millis();
             lasts_ms = first_ms.max(longest_ms);
             steps.push(step);
 
@@ -380,7 +379,7 @@ impl Generator {
                     }
                     _ => {}
                 }
-                steps.push(self.step(&self.choices[second], ("when", when), rng));
+                steps.push(Self::step(&self.choices[second], ("when", when), rng));
                 drawn.push(&self.choices[second]);
             }
         }

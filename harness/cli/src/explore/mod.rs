@@ -130,6 +130,7 @@ pub(crate) fn main(args: &Args) -> Ended {
             is_exact,
             runner,
             findings: Findings::default(),
+            ahead: Default::default(),
         };
         let stopped = search.explore(&base).await.err();
         let batch = search.runner.scheduler.close().await;

@@ -322,19 +322,17 @@ impl Schedule {
         control
     }
 
-    /// Returns the same faults with other durations, from half to twice their own and up to `longest_ms`.
-    pub(super) fn varied(&self, longest_ms: u64, rng: &mut impl Rng) -> Self {
+    /// Returns the same faults with other durations, from half to twice their own and up to `longest_ms` of their step.
+    pub(super) fn varied(&self, longest_ms: impl Fn(&Value) -> u64, rng: &mut impl Rng) -> Self {
         let mut steps = self.steps().to_vec();
         // Other steps may count on the end of one that has a fixed time.
         let last_timed = steps.iter().rposition(|it| it.get("at").is_some()).unwrap_or(0);
         let end = steps.len() - usize::from(self.lasting.is_some());
-        for lasts in steps[last_timed..end]
-            .iter_mut()
-            .filter(|it| it.get("every").is_none())
-            .filter_map(|it| it.get_mut("heal_after"))
-        {
-            let ms = millis(lasts).unwrap_or(0) * rng.random_range(5..=20) / 1000 * 100;
-            *lasts = duration(ms.clamp(1000, longest_ms));
+        for step in steps[last_timed..end].iter_mut().filter(|it| it.get("every").is_none()) {
+            if let Some(ms) = millis(&step["heal_after"]) {
+                let ms = ms * rng.random_range(5..=20) / 1000 * 100;
+                step["heal_after"] = duration(ms.clamp(1000, longest_ms(step)));
+            }
         }
         self.with_steps(steps)
     }

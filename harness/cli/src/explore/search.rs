@@ -1,6 +1,6 @@
 //! Decides which schedule runs next: a control, a random one, a variation of the slowest, or a simplification.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 
 use firedrill_core::base::{Exit, HumanDuration};
 
@@ -48,6 +48,16 @@ pub(super) struct Limits {
     pub(super) keep_going: bool,
 }
 
+impl Limits {
+    /// Returns whether the schedule with this `number`, counted from 1, may still start.
+    fn allow(&self, number: usize, elapsed_ms: u64) -> bool {
+        let runs = self
+            .runs
+            .unwrap_or(if self.time.is_some() { u32::MAX } else { RUNS_DEFAULT });
+        number <= runs as usize && self.time.is_none_or(|time| elapsed_ms < time.as_millis())
+    }
+}
+
 /// A violation and its smallest known reproduction.
 pub(super) struct Violation {
     pub(super) failure: Failure,
@@ -90,6 +100,8 @@ pub(super) struct Search<'a, R> {
     pub(super) is_exact: bool,
     pub(super) runner: R,
     pub(super) findings: Findings,
+    /// The schedules that are drawn before their turn, by their numbers.
+    pub(super) ahead: BTreeMap<usize, Schedule>,
 }
 
 impl<R: Runner> Search<'_, R> {
@@ -108,35 +120,35 @@ impl<R: Runner> Search<'_, R> {
         self.leave_out_idle_links(&mut generator).await?;
         self.findings.kinds = Vec::from_iter(generator.kinds());
         note(&format!("drawing from {}", self.findings.kinds.join(", ")));
-        let runs = limits
-            .runs
-            .unwrap_or(if limits.time.is_some() { u32::MAX } else { RUNS_DEFAULT });
-        let seed_of = |number: usize| limits.seed.wrapping_add(number as u64 - 1);
-        let (mut spare_generator, mut ahead) = (generator.clone(), VecDeque::new());
+        let (seed_of, faults) = (
+            |number: usize| limits.seed.wrapping_add(number as u64 - 1),
+            limits.faults as usize,
+        );
+        let mut spare_generator = generator.clone();
         let mut random = (1..)
-            .filter(|it: &usize| !it.is_multiple_of(VARY_EVERY))
-            .map(|it| (it, generator.draw(seed_of(it), limits.faults as usize)));
-        for number in 1_usize.. {
-            ahead.extend(random.by_ref().take(DRAWN_AHEAD - ahead.len()));
-            let seed = seed_of(number);
-            // A variation depends on all results before it, so it cannot start early.
-            let drawn = (!number.is_multiple_of(VARY_EVERY))
-                .then(|| ahead.pop_front())
-                .flatten();
-            let schedule = match (drawn, self.findings.by_recovery().last()) {
-                (Some((_, drawn)), _) => drawn,
-                (None, Some((_, slowest, _))) => spare_generator.vary(slowest, seed),
-                (None, None) => spare_generator.draw(seed, limits.faults as usize),
+            .filter(|it: &usize| *it == VARY_EVERY || !it.is_multiple_of(VARY_EVERY))
+            .map(|it| (it, generator.draw(seed_of(it), faults)));
+        loop {
+            let room = DRAWN_AHEAD.saturating_sub(self.ahead.len());
+            self.ahead.extend(random.by_ref().take(room));
+            let Some((number, schedule)) = self.ahead.pop_first() else {
+                break;
             };
-            let has_time = limits
-                .time
-                .is_none_or(|time| self.findings.elapsed_ms < time.as_millis());
-            let is_due = |number| has_time && number <= runs as usize;
+            // A variation depends on results. It is drawn one period before its turn, so that it can start early too.
+            if number.is_multiple_of(VARY_EVERY) {
+                let later = number + VARY_EVERY;
+                let variation = match self.findings.by_recovery().last() {
+                    Some((_, slowest, _)) => spare_generator.vary(slowest, seed_of(later)),
+                    None => spare_generator.draw(seed_of(later), faults),
+                };
+                self.ahead.insert(later, variation);
+            }
+            let (seed, is_due) = (seed_of(number), |number| limits.allow(number, self.findings.elapsed_ms));
             self.runner
-                .prepare(ahead.iter().filter(|it| is_due(it.0)).map(|it| &it.1))?;
+                .prepare(self.ahead.iter().filter(|it| is_due(*it.0)).map(|it| it.1))?;
             // A schedule that has started may have failed, so it counts even beyond the limits.
             if !is_due(number) && !self.runner.has_started(&schedule) {
-                match ahead.iter().any(|it| self.runner.has_started(&it.1)) {
+                match self.ahead.values().any(|it| self.runner.has_started(it)) {
                     true => continue,
                     false => break,
                 }
@@ -160,6 +172,16 @@ impl<R: Runner> Search<'_, R> {
             }
         }
         Ok(())
+    }
+
+    /// Lets the runs `first` start early. If the search will go on after this violation, its next schedules fill the room that is left.
+    fn prepare_investigation<'a>(&'a mut self, first: impl Iterator<Item = &'a Schedule>) -> Ended<()> {
+        let (limits, elapsed_ms) = (self.limits, self.findings.elapsed_ms);
+        let next = self
+            .ahead
+            .iter()
+            .filter(|it| limits.keep_going && limits.allow(*it.0, elapsed_ms));
+        self.runner.prepare(first.chain(next.map(|it| it.1)))
     }
 
     /// A fault on links without traffic would have no verdict, so the search does not draw it.
@@ -189,7 +211,7 @@ impl<R: Runner> Search<'_, R> {
         let trial = self.run(&probe, "looking for traffic").await?;
         if let Some(failure) = trial.failures.first() {
             self.investigate(failure.clone(), probe, trial.clone()).await?;
-        } else if trial.never_recovered {
+        } else if trial.crashed_or_hung {
             self.findings.schedules.push((probe, trial.clone()));
         }
         Ok(trial.missed_traffic)
@@ -213,7 +235,7 @@ impl<R: Runner> Search<'_, R> {
         loop {
             let trial = self.run(&control, "control").await?;
             attempts += 1;
-            if trial.no_verdict.is_none() || trial.never_recovered || self.is_exact || attempts == CONTROL_ATTEMPTS {
+            if trial.no_verdict.is_none() || trial.crashed_or_hung || self.is_exact || attempts == CONTROL_ATTEMPTS {
                 return Ok(trial);
             }
         }
@@ -237,8 +259,7 @@ impl<R: Runner> Search<'_, R> {
         let work = async {
             self.shrink(&mut found).await?;
             let control = found.schedule.control();
-            self.runner
-                .prepare(std::iter::repeat_n(&found.schedule, self.trials()).chain([&control]))?;
+            self.prepare_investigation(std::iter::repeat_n(&found.schedule, self.trials()).chain([&control]))?;
             for _ in 0..self.trials() {
                 found.repeats.push(self.run(&found.schedule, "repeat").await?);
             }
@@ -269,7 +290,7 @@ impl<R: Runner> Search<'_, R> {
             if open.is_empty() || self.findings.elapsed_ms >= deadline_ms {
                 return Ok(());
             }
-            self.runner.prepare(open.iter().map(|it| &it.1))?;
+            self.prepare_investigation(open.iter().map(|it| &it.1))?;
             let (_, next) = open.swap_remove(0);
             let trial = self.run(&next, "shrink").await?;
             match trial.failures.iter().find(|it| it.check == found.failure.check) {

@@ -28,7 +28,7 @@ pub(super) struct Summary {
     failed: usize,
     /// The directories of these trials.
     without_verdict: Vec<PathBuf>,
-    never_recovered: Vec<PathBuf>,
+    crashed_or_hung: Vec<PathBuf>,
     /// The kinds of fault that could be drawn, and were in no schedule with a verdict.
     untried: Vec<&'static str>,
     recovery: Option<Recovery>,
@@ -65,12 +65,12 @@ impl Summary {
     pub(super) fn new(findings: &Findings, dir: &Path, stopped: Option<Exit>) -> Self {
         let trials = || findings.schedules.iter().map(|it| &it.1);
         let dirs = |wanted: fn(&&Trial) -> bool| Vec::from_iter(trials().filter(wanted).map(|it| dir.join(&it.dir)));
-        let (without_verdict, never_recovered) = (dirs(|it| it.no_verdict.is_some()), dirs(|it| it.never_recovered));
+        let (without_verdict, crashed_or_hung) = (dirs(|it| it.no_verdict.is_some()), dirs(|it| it.crashed_or_hung));
         let (decided, failed) = (
             trials().len() - without_verdict.len(),
             dirs(|it| !it.failures.is_empty()).len(),
         );
-        let is_conclusive = decided * 100 >= trials().len().max(1) * VERDICTS_MIN_PERCENT && never_recovered.is_empty();
+        let is_conclusive = decided * 100 >= trials().len().max(1) * VERDICTS_MIN_PERCENT && crashed_or_hung.is_empty();
         let failures = findings.violations.iter().map(|it| {
             if it.failure.is_budget {
                 Exit::Budget
@@ -114,7 +114,7 @@ impl Summary {
             passed: decided - failed,
             failed,
             without_verdict,
-            never_recovered,
+            crashed_or_hung,
             untried: findings
                 .kinds
                 .iter()
@@ -152,7 +152,7 @@ impl Summary {
             );
             text += &format!("  slowest:    {} ({})\n", it.worst_faults, it.worst_file.display());
         }
-        for dir in &self.never_recovered {
+        for dir in &self.crashed_or_hung {
             text += &format!("Never recovered, crashed, or was cut off: {}\n", dir.display());
         }
         for it in &self.violations {

@@ -75,6 +75,26 @@ fn schedules_and_their_reductions_stay_within_the_fault_model() {
 }
 
 #[test]
+fn fault_on_a_dependency_lasts_as_long_as_its_own_model_allows() {
+    let mut base = Schedule::of_system("haproxy").unwrap();
+    base.is_local = false;
+    let mut generator = Generator::new(&base, "process", &["db".to_owned()].into()).unwrap();
+    let drawn = Vec::from_iter((0..20).map(|seed| generator.draw(seed, 4)));
+    let varied = Vec::from_iter(drawn.iter().map(|it| generator.vary(it, it.seed())));
+    for all in [drawn, varied] {
+        let longest_ms = |system: &str| {
+            let steps = all.iter().flat_map(Schedule::steps).filter(|it| it["system"] == system);
+            steps
+                .filter_map(|it| schedule::millis(&it["heal_after"]))
+                .max()
+                .unwrap()
+        };
+        // Patroni fails over only after 20 s.
+        assert!((27_000..=36_000).contains(&longest_ms("db")) && longest_ms("main") <= 8000);
+    }
+}
+
+#[test]
 fn settings_upgrades_and_a_lasting_fault_are_drawn() {
     let mut base = base("upgrades: ['2'], progress_within: 10s");
     let grid = |path: &str| [(path.to_owned(), vec!["4".to_owned(), "6".to_owned()])].into();
@@ -130,9 +150,9 @@ impl<F: FnMut(&Schedule) -> Trial> Runner for Scripted<F> {
 
 #[tokio::test]
 async fn schedule_that_started_early_counts_after_the_time_is_over() {
-    // The time ends after seed 20, and seed 25 is a variation, which cannot start early.
+    // The time ends after seed 20. Seed 25 is a variation.
     let script = |schedule: &Schedule| Trial {
-        never_recovered: schedule.seed() == 26,
+        crashed_or_hung: schedule.seed() == 25,
         ..Trial::default()
     };
     assert_eq!(search_ahead(4, script).await["exit_code"], 0);
@@ -164,6 +184,7 @@ async fn search_ahead(early: usize, script: impl FnMut(&Schedule) -> Trial) -> V
             elapsed_ms: 0,
         },
         findings: Findings::default(),
+        ahead: Default::default(),
     };
     let stopped = search.explore(&base("")).await.err();
     json!(Summary::new(&search.findings, "".as_ref(), stopped))
@@ -192,11 +213,11 @@ async fn flaky_violation_is_shrunk_and_its_rate_is_measured() {
 
 #[tokio::test]
 async fn search_passes_only_with_enough_verdicts_and_every_recovery() {
-    for (undecided, never_recovered, exit) in [(2, false, 0), (3, false, 5), (1, true, 5)] {
+    for (undecided, crashed_or_hung, exit) in [(2, false, 0), (3, false, 5), (1, true, 5)] {
         let summary = search(|schedule| match schedule.seed() {
             seed if seed > 20 - undecided => Trial {
                 no_verdict: Some(String::new()),
-                never_recovered,
+                crashed_or_hung,
                 ..Trial::default()
             },
             seed => Trial {
@@ -244,7 +265,7 @@ async fn hang_in_the_control_or_in_the_probe_for_traffic_counts() {
             runs += 1;
             Trial {
                 no_verdict: (runs == hung_run).then(|| "it hung".to_owned()),
-                never_recovered: runs == hung_run,
+                crashed_or_hung: runs == hung_run,
                 ..Trial::default()
             }
         });

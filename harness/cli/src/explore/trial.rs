@@ -40,8 +40,8 @@ pub(super) struct Trial {
     pub(super) no_verdict: Option<String>,
     /// The lower limit of its longest time from a heal to full recovery.
     pub(super) recovery_ms: Option<f64>,
-    /// Whether the system was not back at the end, a node crashed, or the run was cut off before that could be seen.
-    pub(super) never_recovered: bool,
+    /// See [`Outcome::crashed_or_hung`].
+    pub(super) crashed_or_hung: bool,
     /// Whether it has no verdict, and one of its faults met none of the system's traffic.
     pub(super) missed_traffic: bool,
     /// The systems whose nodes reported a leader. Only for a run without faults or without a verdict.
@@ -89,8 +89,7 @@ impl Trial {
             no_verdict: (exit != Exit::Pass && failures.is_empty()).then(|| outcome.reasons.join("\n")),
             took_ms: outcome.duration_ms() as u64,
             recovery_ms: times.flatten().map(|[low, _]| low.max(0.0).round()).reduce(f64::max),
-            // A time limit ends just those runs in which the system does not come back.
-            never_recovered: outcome.never_recovered() || outcome.has_crashed() || outcome.result.is_none(),
+            crashed_or_hung: outcome.crashed_or_hung(),
             failures,
             ..Self::default()
         }
@@ -205,7 +204,7 @@ impl Runner for ScheduledRunner<'_> {
     }
 
     fn prepare<'a>(&mut self, schedules: impl Iterator<Item = &'a Schedule>) -> Ended<()> {
-        let (mut dirs, mut names) = (Vec::new(), BTreeSet::new());
+        let (mut dirs, mut names) = (Vec::new(), Vec::new());
         for schedule in schedules.take(self.scheduler.lookahead()) {
             let dir = schedule.directory();
             let name = self.job_name(&dir, dirs.iter().filter(|it| **it == dir).count());
@@ -215,9 +214,9 @@ impl Runner for ScheduledRunner<'_> {
                 self.scheduler.submit(job)?;
             }
             dirs.push(dir);
-            names.insert(name);
+            names.push(name);
         }
-        self.scheduler.withdraw(|name| names.contains(name));
+        self.scheduler.withdraw_except(&names);
         Ok(())
     }
 
@@ -240,6 +239,6 @@ mod tests {
             exit: Exit::Inconclusive,
             ..Outcome::new(Job::default(), PathBuf::new(), Default::default())
         };
-        assert!(Trial::of(&cut_off).never_recovered && !cut_off.may_be_replaced());
+        assert!(Trial::of(&cut_off).crashed_or_hung && !cut_off.may_be_replaced());
     }
 }

@@ -112,11 +112,13 @@ impl Admission {
         self.samples.retain(|it| it.at_ms + COST_WINDOW_MS >= at_ms);
     }
 
-    /// Returns whether one more run may start now, and assumes that it does.
-    pub(super) fn admit(&mut self, now_ms: u64, running: usize) -> bool {
+    /// Returns whether one more run may start now, and assumes that it does. `surges` is the sum of [`super::Job::surge`] over the
+    /// running jobs and the new one. The host cannot show the cost of a surge before it comes, so that room is reserved.
+    pub(super) fn admit(&mut self, now_ms: u64, running: usize, surges: f64) -> bool {
         let has_room = |processors: f64| {
             now_ms >= self.last_start_ms + WATCH_MS
                 && self.forecast(running).is_some_and(|(busy, cost)| {
+                    let busy = busy + cost * surges;
                     busy <= processors * NEIGHBOURS_MAX && busy + cost <= processors * BUSY_MAX
                 })
         };
@@ -168,18 +170,18 @@ pub(super) fn may_be_disturbed(outcome: &Outcome) -> bool {
 mod tests {
     use firedrill_analysis::{
         metrics::{Measurement, recovery::Row},
-        verdict::RunResult,
+        verdict::{Cause, Reason, RunResult},
     };
 
     use super::*;
 
     /// Returns how many runs `auto` starts on two processors, if each costs `cost(second)` processors.
-    fn admitted(has_memory: bool, cost: impl Fn(u64) -> f64) -> usize {
+    fn admitted(has_memory: bool, surge: f64, cost: impl Fn(u64) -> f64) -> usize {
         let (mut admission, mut running, mut busy_ms) = (Admission::new(Jobs::Auto, 2, false), 0, 0);
         for second in 0..60 {
             busy_ms += (1e3 * cost(second) * running as f64) as u64;
             admission.observe(second * 1000, Usage { busy_ms, has_memory }, running);
-            while admission.admit(second * 1000, running) {
+            while admission.admit(second * 1000, running, surge) {
                 running += 1;
             }
         }
@@ -188,21 +190,38 @@ mod tests {
 
     #[test]
     fn auto_admits_runs_by_their_cost() {
-        assert_eq!([0.15, 0.5, 0.7, 1.9].map(|cost| admitted(true, |_| cost)), [8, 3, 2, 1]);
         assert_eq!(
-            admitted(true, |second| if (40..45).contains(&second) { 0.0 } else { 0.5 }),
+            [0.15, 0.5, 0.7, 1.9].map(|cost| admitted(true, 0.0, |_| cost)),
+            [8, 3, 2, 1]
+        );
+        assert_eq!(
+            admitted(true, 0.0, |second| if (40..45).contains(&second) { 0.0 } else { 0.5 }),
             3
         );
-        assert_eq!(admitted(false, |_| 0.1), 1);
+        assert_eq!(admitted(false, 0.0, |_| 0.1), 1);
+    }
+
+    #[test]
+    fn auto_reserves_room_for_a_surge() {
+        let surge = |rate: &str, factor: u32| {
+            let yaml = format!(
+                "version: 2\nname: x\ndescription: X.\nsystem: {{ preset: etcd }}\nload: [{{ put: {{ keys: 1 }}, rate: {rate} }}]
+steps: [{{ at: 1s, load: {{ factor: {factor} }}, heal_after: 1s }}]"
+            );
+            crate::scheduler::Job::new(&firedrill::scenario::read("x.yaml", &yaml).unwrap(), 1).surge
+        };
+        let ramp = "{ ramp: { from: 50/s, to: 100/s, over: 9s } }";
+        let surges = [surge("50/s", 1), surge(ramp, 2), surge("50/s", 17)];
+        assert_eq!(surges.map(|surge| admitted(true, surge, |_| 0.15)), [8, 5, 1]);
     }
 
     #[test]
     fn disturbance_lowers_the_limit_for_a_while() {
         let mut admission = Admission::new(Jobs::AtMost(4), 2, false);
         admission.on_disturbed(4);
-        assert_eq!([2, 3].map(|running| admission.admit(0, running)), [true, false]);
+        assert_eq!([2, 3].map(|running| admission.admit(0, running, 0.0)), [true, false]);
         (0..9).for_each(|_| admission.on_undisturbed());
-        assert_eq!([3, 4].map(|running| admission.admit(0, running)), [true, false]);
+        assert_eq!([3, 4].map(|running| admission.admit(0, running, 0.0)), [true, false]);
     }
 
     #[test]
@@ -225,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn crash_and_outage_without_an_end_are_not_blamed_on_neighbours() {
+    fn crash_and_hang_are_not_blamed_on_neighbours() {
         let exit = serde_json::json!([{ "system": "main", "node": "n1", "at_ms": 1.0, "how": "exit 3" }]);
         let crashed = RunResult {
             exits: serde_json::from_value(exit).unwrap(),
@@ -241,7 +260,14 @@ mod tests {
             rows: vec![row],
             ..RunResult::default()
         };
-        for result in [crashed, stuck] {
+        let hung = RunResult {
+            reasons: vec![Reason {
+                cause: Cause::NodeTimedOut,
+                text: "n1 was not ready".to_owned(),
+            }],
+            ..RunResult::default()
+        };
+        for result in [crashed, stuck, hung] {
             assert!(!may_be_disturbed(&Outcome {
                 exit: Exit::Inconclusive,
                 result: Some(

@@ -2,11 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
-use firedrill::scenario::{LoadedScenario, Settings};
+use firedrill::scenario::{LoadedScenario, Scenario, Settings};
 use firedrill_analysis::{
     checks::Verdict,
     metrics::{Measurement, recovery::Row},
-    verdict::{BudgetVerdict, RunResult, analyze},
+    verdict::{BudgetVerdict, Cause, RunResult, analyze},
 };
 use firedrill_core::base::{
     Exit,
@@ -33,6 +33,10 @@ pub(crate) struct Job {
     pub(crate) seed: u64,
     /// The exit code and the violated checks that count as success, with `--as-expected`.
     pub(crate) expected: Option<(u8, Vec<String>)>,
+    /// By how much its load will rise at most, as a multiple of the first rate. For example, it is 2 for a load that triples.
+    pub(crate) surge: f64,
+    /// How long its steps take at most, or 0 if that is not known.
+    pub(crate) steps_ms: u64,
 }
 
 impl Job {
@@ -49,6 +53,7 @@ impl Job {
             scenario,
             settings,
             seed,
+            surge: surge_of(&loaded.scenario),
             ..Self::default()
         }
     }
@@ -57,6 +62,20 @@ impl Job {
     pub(super) fn fingerprint(&self) -> String {
         format!("{:016x}-{}", xxh3_64(self.yaml.as_bytes()), self.seed)
     }
+}
+
+fn surge_of(scenario: &Scenario) -> f64 {
+    let (mut first, mut peak) = (0.0_f64, 0.0);
+    for rates in scenario.load.iter().map(|it| it.rate.rates()) {
+        first += rates.first().unwrap_or(&0.0);
+        peak += rates.into_iter().fold(0.0, f64::max);
+    }
+    let changes = scenario
+        .steps
+        .iter()
+        .filter_map(|it| it.fault.get::<firedrill_fault::Load>());
+    let factor = changes.map(|it| it.factor.get()).fold(1.0, f64::max);
+    (factor * peak / first.max(1.0) - 1.0).max(0.0)
 }
 
 /// Returns text such as `nodes=3,rate=50/s`.
@@ -181,12 +200,20 @@ impl Outcome {
         }
     }
 
+    /// Returns whether the run reached its end and was analyzed.
+    pub(super) fn is_complete(&self) -> bool {
+        self.result.as_ref().is_some_and(|it| it.completed().is_some())
+    }
+
     pub(crate) const fn has_failed(&self) -> bool {
         matches!(self.exit, Exit::Budget | Exit::Violation)
     }
 
-    /// Returns whether the run did not pass, and its system was still not back at the end.
-    pub(crate) fn never_recovered(&self) -> bool {
+    /// Returns whether the run did not pass, and a node exited by itself, a node timed out, or the system was not back at the end.
+    ///
+    /// A run without a result counts too, because `--timeout` ends just those runs in which the system does not come back.
+    pub(crate) fn crashed_or_hung(&self) -> bool {
+        let Some(result) = &self.result else { return true };
         let is_stuck = |row: &Row| {
             [
                 row.time_to_recover_ms,
@@ -195,25 +222,18 @@ impl Outcome {
             ]
             .contains(&Measurement::Never)
         };
-        let mut rows = self.result.iter().flat_map(|it| &it.rows);
-        self.exit != Exit::Pass && rows.any(|row| row.is_summary() && is_stuck(row))
-    }
-
-    /// Returns whether the run did not pass, and one of its nodes exited by itself.
-    pub(crate) fn has_crashed(&self) -> bool {
-        self.exit != Exit::Pass && self.result.as_ref().is_some_and(|it| !it.exits.is_empty())
+        self.exit != Exit::Pass
+            && (!result.exits.is_empty()
+                || result.reasons.iter().any(|it| it.cause == Cause::NodeTimedOut)
+                || result.rows.iter().any(|row| row.is_summary() && is_stuck(row)))
     }
 
     /// Returns whether another attempt may take this run's place. Every kind of repetition asks this.
     ///
     /// A failure always stands: the analysis has already withdrawn each one that the host can explain, and repeating any other
-    /// could turn a rare bug into a pass. For the same reason, a crash stands, and so does an outage without an end. A run without
-    /// a result stands because `--timeout` ends just those runs in which the system does not come back.
+    /// could turn a rare bug into a pass. For the same reason, a crash or a hang stands.
     pub(crate) fn may_be_replaced(&self) -> bool {
-        matches!(self.exit, Exit::Pass | Exit::Inconclusive | Exit::Internal)
-            && self.result.is_some()
-            && !self.has_crashed()
-            && !self.never_recovered()
+        matches!(self.exit, Exit::Pass | Exit::Inconclusive | Exit::Internal) && !self.crashed_or_hung()
     }
 
     pub(crate) fn verdict(&self) -> &'static str {

@@ -14,6 +14,7 @@ mod summary;
 pub(crate) mod worker;
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
     fs,
     path::{Path, PathBuf},
@@ -255,6 +256,17 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
+    /// Orders the queue so that parallel runs end at about the same time: the longest first, and surges, which leave little room, last.
+    ///
+    /// In real time, the settings of a sweep keep their turns, so that a drift of the host affects all alike.
+    pub(crate) fn put_longest_first(&mut self, is_sweep: bool) {
+        let is_virtual = self.is_virtual;
+        if self.options.is_parallel() && (is_virtual || !is_sweep) {
+            let place = |it: &Task| (it.job.surge > 0.0 && !is_virtual, Reverse(it.job.steps_ms));
+            self.queue.make_contiguous().sort_by_key(place);
+        }
+    }
+
     /// Fails if a resumed batch has a run that is not among `jobs`.
     pub(crate) fn check_all_among(&self, jobs: &[Job]) -> Ended<()> {
         self.journal.check_all_among(jobs)
@@ -266,11 +278,18 @@ impl<'a> Scheduler<'a> {
         shards.iter().try_for_each(|shard| self.journal.merge(shard, jobs))
     }
 
-    /// Withdraws the jobs that have never started, except those that `is_wanted` accepts by name.
-    pub(crate) fn withdraw(&mut self, is_wanted: impl Fn(&str) -> bool) {
+    /// Withdraws the jobs that have never started, except the `wanted` ones, which are queued in that order.
+    pub(crate) fn withdraw_except(&mut self, wanted: &[String]) {
         let (journal, known) = (&self.journal, &mut self.known);
         self.queue
-            .retain(|it| is_wanted(&it.job.name) || journal.has(&it.job.name) || !known.remove(&it.job.name));
+            .retain(|it| wanted.contains(&it.job.name) || journal.has(&it.job.name) || !known.remove(&it.job.name));
+        let place = |it: &Task| {
+            wanted
+                .iter()
+                .position(|name| *name == it.job.name)
+                .unwrap_or(usize::MAX)
+        };
+        self.queue.make_contiguous().sort_by_key(place);
     }
 
     /// Starts no more runs, and ends those in progress.
@@ -443,7 +462,8 @@ impl<'a> Scheduler<'a> {
             let executor = self.executor().await?;
             let (running, now_ms) = (self.running.len(), self.elapsed_ms());
             let mut tasks = self.running.values().map(|it| &it.task).chain(self.queue.front());
-            let may_start = tasks.all(|it| running < it.limit) && self.admission.admit(now_ms, running);
+            let surges = tasks.clone().map(|it| it.job.surge).sum();
+            let may_start = tasks.all(|it| running < it.limit) && self.admission.admit(now_ms, running, surges);
             let Some(task) = may_start.then(|| self.queue.pop_front()).flatten() else {
                 break;
             };
@@ -550,7 +570,7 @@ impl<'a> Scheduler<'a> {
             let why = format!("the host was too busy ({})", outcome.reasons.join("; "));
             return self.repeat(task, why, is_awaited(&outcome));
         }
-        if outcome.result.as_ref().is_some_and(|it| it.completed().is_some()) {
+        if outcome.is_complete() {
             self.journal.record(&task.job, State::Counted, self.elapsed_ms())?;
         } else if outcome.exit == Exit::Internal {
             // A resumption must not give a node that crashed at its start a second chance, or lead a search another way.

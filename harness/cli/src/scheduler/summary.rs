@@ -23,6 +23,8 @@ pub(crate) struct RunEntry {
     dir: PathBuf,
     verdict: &'static str,
     exit_code: u8,
+    #[serde(skip)]
+    is_complete: bool,
 }
 
 impl RunEntry {
@@ -34,6 +36,7 @@ impl RunEntry {
             dir: outcome.dir.clone(),
             verdict: outcome.verdict(),
             exit_code: outcome.exit.code(),
+            is_complete: outcome.is_complete(),
         }
     }
 }
@@ -70,6 +73,7 @@ impl Summary {
             "exit_code": exit.code(),
             "stopped": self.stopped.as_ref().map(|it| &it.1),
             "runs": self.runs,
+            "excluded": self.runs.iter().filter(|it| !it.is_complete).count(),
             "discarded": self.discarded,
         });
         if let (Value::Object(all), Value::Object(own)) = (&mut summary, own) {

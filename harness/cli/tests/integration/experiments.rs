@@ -40,6 +40,11 @@ pub(super) fn sweep_names_the_stage_and_has_the_same_histories_in_parallel() {
         )
     });
     assert!(serial.len() > 100 && serial == parallel);
+    let starts_with_longest = |journal| bench.read(journal).lines().nth(1).unwrap().contains("heal_after=7s");
+    assert_eq!(
+        ["1/batch.jsonl", "2/batch.jsonl"].map(starts_with_longest),
+        [false, true]
+    );
     assert_eq!(bench.read("2/sweep.csv").lines().count(), 3);
     assert_eq!(bench.read("2/sweep.html").matches("<a class=\"dot").count(), 2);
     assert!(
@@ -249,5 +254,25 @@ pub(super) fn resume_keeps_a_crash_at_the_start() {
             1,
             &[expected],
         );
+    }
+}
+
+pub(super) fn search_does_not_repeat_a_control_whose_node_crashes_or_hangs_at_its_start() {
+    for script in ["exit 3", "exec sleep 60"] {
+        let bench = Bench::new();
+        let node = format!("command: [sh, -c, {script}], ready: {{ tcp: client }}, start_timeout: 1s");
+        let system = format!("system: {{ kind: command, nodes: 1, {node}, client: http }}");
+        let load = "load: [{ request: {}, rate: 20/s }]";
+        bench.write(
+            "x.yaml",
+            format!("version: 2\nname: x\ndescription: X.\n{system}\n{load}"),
+        );
+        assert_output(
+            &bench.output(&["explore", "--system=x.yaml"]),
+            5,
+            &["even without faults"],
+        );
+        let journal = bench.read("runs/explore-1/batch.jsonl");
+        assert_eq!(journal.matches("\"started\"").count(), 1, "{journal}");
     }
 }

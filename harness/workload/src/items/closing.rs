@@ -31,7 +31,6 @@ use crate::{
     client::{CallFailure, RegisterRequest},
     final_checks::{self, CHECK_TIMEOUT, IN_FLIGHT_MAX, PATIENCE, REDELIVERY_PATIENCE},
     read_back::{RETRY_INTERVAL, Replica, Service},
-    schedule,
 };
 
 /// Beyond this many canaries, a random sample of the keys is checked. Each of those keys still goes through every node.
@@ -244,9 +243,7 @@ fn serving_nodes(shared: &Shared) -> impl Iterator<Item = Replica> + use<> {
 )]
 fn in_flight_limit(shared: &Shared) -> usize {
     let per_timeout = shared.loads.iter().map(|load| {
-        let lowest_rate = schedule::rates(&load.schedule)
-            .into_iter()
-            .fold(f64::INFINITY, f64::min);
+        let lowest_rate = load.schedule.rates().into_iter().fold(f64::INFINITY, f64::min);
         lowest_rate * Duration::from_millis(load.op_timeout_ms).as_secs_f64()
     });
     ((per_timeout.sum::<f64>() / 2.0) as usize).clamp(1, IN_FLIGHT_MAX)

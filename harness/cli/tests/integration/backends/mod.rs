@@ -165,6 +165,8 @@ pub(crate) fn tests() -> Vec<Test> {
         stalled_harness_is_inconclusive,
         interrupt_that_is_repeated_at_once_still_heals,
         second_interrupt_lists_unhealed_faults_and_exits_with_8,
+        killed_resumption_leaves_no_summary_of_the_earlier_batch,
+        interrupt_during_the_heal_gives_a_timed_out_run_no_second_chance,
         interrupt_ends_batch_and_is_recorded_in_summary);
     for signal in [Signal::SIGINT, Signal::SIGTERM] {
         add!([], termination(signal): signal_heals_and_cleans_up);

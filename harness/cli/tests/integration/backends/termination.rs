@@ -220,3 +220,40 @@ pub(super) fn externally_frozen_nodes_are_reported_and_measured() {
 pub(super) fn stalled_harness_is_inconclusive() {
     stop_from_outside(|_, run| vec![run.child.id()], "the harness stalled");
 }
+
+pub(super) fn killed_resumption_leaves_no_summary_of_the_earlier_batch() {
+    let (bench, scenario) = (Bench::new(), scenario(json!({ "at": "200s", "restart": "all" })));
+    let scenario = scenario.to_string();
+    assert_output(&bench.run(&scenario, &["--timeout=1ms"]), 5, &["longer than --timeout"]);
+    assert_eq!(bench.json("out/summary.json")["excluded"], 1);
+    let mut run = Running::of(&mut bench.command(&scenario, &["--repeat=2", "--resume"]));
+    run.until("phase disturb");
+    run.signal(Signal::SIGKILL);
+    run.wait();
+    assert!(!bench.path("out/summary.json").exists());
+    assert_output(&bench.output(&["heal"]), 0, &[]);
+}
+
+pub(super) fn interrupt_during_the_heal_gives_a_timed_out_run_no_second_chance() {
+    let (bench, scenario) = (Bench::new(), scenario(json!({ "at": "200s", "restart": "all" })));
+    let scenario = scenario.to_string();
+    let mut run = Running::of(&mut bench.command(&scenario, &["--timeout=5s", "--jobs=2"]));
+    // A stopped worker cannot end, so the interruption comes between the timeout and the run's result.
+    let (batch, nodes) = (run.child.id().cast_signed(), || processes_of(&bench.path("out")));
+    let find_worker = || {
+        let mut all = procfs::process::all_processes().unwrap().flatten();
+        all.find(|it| {
+            it.cmdline()
+                .is_ok_and(|it| it.ends_with(&["worker".to_owned(), batch.to_string()]))
+        })
+    };
+    poll_until(|| !nodes().is_empty());
+    let worker = find_worker().unwrap().pid.cast_unsigned();
+    signal(worker, Signal::SIGSTOP);
+    poll_until(|| bench.read("out/batch.jsonl").contains("abandoned"));
+    run.signal(Signal::SIGINT);
+    signal(worker, Signal::SIGCONT);
+    run.wait();
+    let resumed = bench.run(&scenario, &["--timeout=5s", "--resume"]);
+    assert_output(&resumed, 5, &["already finished"]);
+}
