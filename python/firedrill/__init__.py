@@ -1,7 +1,7 @@
 """Drives a firedrill controller: start a cluster, inject faults, and assert on recovery and data loss.
 
-All times are in seconds. docs/grpc.md in the repository is the guide. `Driver` connects firedrill to another
-kind of system; see docs/drivers.md.
+Times are in seconds, unless a name ends in `_ms`. In the repository, docs/grpc.md is the guide and docs/python.md is the reference.
+`Driver` connects firedrill to another kind of system; see docs/drivers.md.
 """
 
 from .cluster import Cluster, Fault

@@ -1,23 +1,33 @@
 """A leased cluster and its faults."""
 
+from __future__ import annotations
+
 import contextlib
 import inspect
 import itertools
 import json
+import os
 import secrets
 import threading
 import time
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import grpc
 
 from .errors import ControllerError, Error, Failed, Inconclusive, NeverRecovered
 from .load import Load, perform
 from .results import Recovery
-from .v1 import cluster_pb2, events_pb2, results_pb2
+from .v1 import cluster_pb2, controller_pb2, events_pb2, results_pb2
+
+if TYPE_CHECKING:
+    from .controller import Controller
 
 EXIT_INCONCLUSIVE = 5
 RECONNECTS_MAX = 5
+
+_ReadBack = Callable[[], Iterable[int | str | bytes]]
 
 
 class Cluster:
@@ -29,30 +39,38 @@ class Cluster:
     A `target` is written as in a scenario: `"leader"`, `{"node": "n2"}`.
     """
 
-    def __init__(self, controller, started, lease):
+    def __init__(self, controller: Controller, started: controller_pb2.StartClusterResponse, lease: float) -> None:
         self.controller, self.id = controller, started.run
         self.dir = started.dir
         """The run directory, on the controller's machine."""
-        self.result = None
+        self.result: results_pb2.RunEnded | None = None
         """The `firedrill.v1.RunEnded`, after `finish`."""
         self._has_load, self._is_steady = started.has_load, False
-        self._load, self._read_back = None, None
+        self._load: Load | None = None
+        self._read_back: _ReadBack | None = None
         # Ids left by an earlier test must not stand in for lost writes. These fit a 32-bit column.
         self._ids = itertools.count(10**9 + secrets.randbelow(10**9))
         self._clock_offset = min(self._read_clock() for _ in range(5))[1]
         self._closed = threading.Event()
         threading.Thread(target=self._renew, args=(lease / 4,), daemon=True).start()
 
-    def nodes(self):
-        """Returns a `firedrill.v1.Node` by name, with its `endpoints` and the current roles of its `replicas`."""
+    def nodes(self) -> dict[str, cluster_pb2.Node]:
+        """Returns a dict from node name to `firedrill.v1.Node`, which has the `endpoints` and the current roles of the `replicas`."""
         return {node.name: node for node in self._call("ListNodes").nodes}
 
-    def address(self, node):
-        """Returns the IP:PORT for clients of `node`. Network faults apply to it."""
-        node = self.nodes()[node]
-        return node.client_link or node.endpoints["client"]
+    def address(self, node: str) -> str:
+        """Returns the IP:PORT for clients of `node`. Network faults apply to this address. Raises `KeyError` for an unknown node."""
+        found = self.nodes()[node]
+        return found.client_link or found.endpoints["client"]
 
-    def start_load(self, function, *, rate, read_back=None, timeout=2):
+    def start_load(
+        self,
+        function: Callable[[int], object],
+        *,
+        rate: int,
+        read_back: _ReadBack | None = None,
+        timeout: float = 2,
+    ) -> None:
         """Calls `function(id)` `rate` times per second, each in its own thread, until `finish`.
 
         Returns once the baseline is measured, so that a fault follows at once. Raises `Inconclusive` if there is none.
@@ -69,7 +87,7 @@ class Cluster:
         self._load = Load(function, schedule, timeout, self._now, self._submit)
         self.wait_steady()
 
-    def write(self, function):
+    def write(self, function: Callable[[int], object]) -> bool:
         """Calls `function(id)` once, to store a new id, and returns whether it was acknowledged.
 
         Outcomes are as in `start_load`. Pass a `read_back` to `finish`.
@@ -81,7 +99,7 @@ class Cluster:
         self._submit([operation])
         return operation.outcome == cluster_pb2.OUTCOME_OK
 
-    def wait_steady(self):
+    def wait_steady(self) -> None:
         """Waits for the baseline. `start_load` and the first fault do this by themselves.
 
         Raises `Inconclusive` if there is none.
@@ -90,7 +108,7 @@ class Cluster:
             self._call("WaitForSteadyState", timeout=None)
             self._is_steady = True
 
-    def inject(self, step, *, lease=600):
+    def inject(self, step: dict[str, Any], *, lease: float = 600) -> Fault:
         """Injects a scenario step, such as `{"freeze": "leader"}`, and returns its `Fault` once it has taken effect.
 
         The fault is healed after `lease` seconds at the latest. Raises `Inconclusive` if it did not take effect.
@@ -102,15 +120,15 @@ class Cluster:
             raise Inconclusive(f"fault {injected.fault} was not confirmed: {injected.evidence}")
         return Fault(self, injected)
 
-    def kill(self, target):
+    def kill(self, target: str | dict[str, Any]) -> Fault:
         """Kills the target with SIGKILL. Healing restarts it."""
         return self.inject({"kill": target})
 
-    def freeze(self, target):
+    def freeze(self, target: str | dict[str, Any]) -> Fault:
         """Pauses the target with SIGSTOP. Healing resumes it."""
         return self.inject({"freeze": target})
 
-    def migrate(self, step, *, timeout=600):
+    def migrate(self, step: dict[str, Any], *, timeout: float = 600) -> Fault:
         """Runs an admin operation, such as `{"migrate": ...}`, to its end. Raises `Failed` unless it completes."""
         fault = self.inject(step, lease=timeout)
         if not fault.migration:
@@ -119,7 +137,7 @@ class Cluster:
             raise Failed(f"{fault.id} did not complete: {events_pb2.MigrationEnd.Name(fault.migration)}")
         return fault
 
-    def finish(self, *, read_back=None, check=True):
+    def finish(self, *, read_back: _ReadBack | None = None, check: bool = True) -> results_pb2.RunEnded:
         """Heals, ends the load, calls `read_back`, removes the cluster and returns the `firedrill.v1.RunEnded`.
 
         Unless `check` is false, raises `Failed` or `Inconclusive` if the run did not pass, or `Error` if the harness failed.
@@ -141,7 +159,7 @@ class Cluster:
             raise self._error(self.result)
         return self.result
 
-    def abort(self):
+    def abort(self) -> None:
         """Heals and removes the cluster without a verdict, and waits until it is gone."""
         if not self._closed.is_set():
             self._close()
@@ -149,7 +167,7 @@ class Cluster:
             for _ in self.events(after=2**63):
                 pass
 
-    def events(self, after=0):
+    def events(self, after: int = 0) -> Iterator[events_pb2.RunEvent]:
         """Yields each `firedrill.v1.RunEvent` after the sequence number `after`. Resumes if the connection breaks."""
         for reconnects in itertools.count():
             try:
@@ -162,11 +180,11 @@ class Cluster:
                     raise
                 time.sleep(1)
 
-    def artifacts(self):
+    def artifacts(self) -> dict[str, int]:
         """Returns the size in bytes of each report, history and log by name, once the run has ended."""
         return {it.name: it.bytes for it in self._call("ListArtifacts").artifacts}
 
-    def download(self, name, path):
+    def download(self, name: str, path: str | os.PathLike[str]) -> None:
         """Saves one of the `artifacts`, such as `report.html`, as the file `path`."""
         chunks = self.controller.stream("DownloadArtifact", run=self.id, name=name)
         # Fetched first, so that a wrong name leaves an existing file alone.
@@ -174,10 +192,10 @@ class Cluster:
         with Path(path).open("wb") as file:
             file.writelines(chunk.data for chunk in itertools.chain(first, chunks))
 
-    def __enter__(self):
+    def __enter__(self) -> Cluster:
         return self
 
-    def __exit__(self, raised, *_):
+    def __exit__(self, raised: type[BaseException] | None, *_: object) -> None:
         try:
             if raised is None and not self._closed.is_set() and (self._has_load or self._has_writes):
                 self.finish()
@@ -254,14 +272,15 @@ class Cluster:
 class Fault:
     """A fault that took effect, with its `id`, `targets` and `evidence`. As a context manager it heals at the end."""
 
-    def __init__(self, cluster, injected):
+    def __init__(self, cluster: Cluster, injected: controller_pb2.InjectResponse) -> None:
         self._cluster, self.id, self.targets = cluster, injected.fault, list(injected.targets)
         self.evidence, self.migration = injected.evidence, injected.migration
 
-    def wait_recovered(self, timeout=60):
+    def wait_recovered(self, timeout: float = 60) -> Recovery:
         """Waits until the load is back at its baseline, and returns the `Recovery`. The fault may still be active.
 
-        It can also have a later effect. If the final metrics contradict these, `finish` raises `Inconclusive`.
+        Raises `NeverRecovered` after `timeout` seconds, or `Inconclusive` if there were too few operations to measure.
+        The fault can also have a later effect. If the final metrics contradict the returned ones, `finish` raises `Inconclusive`.
         """
         status = self._cluster._call("WaitForRecovery", timeout=None, fault=self.id, timeout_ms=round(timeout * 1e3))
         recovery = Recovery(status.recovery)
@@ -275,13 +294,13 @@ class Fault:
             raise NeverRecovered(f"not recovered from {self.id} within {timeout} s: {recovery}")
         return recovery
 
-    def recovery(self):
+    def recovery(self) -> Recovery:
         """Returns the final `Recovery` from this fault, with its stages. Call `Cluster.finish` first."""
         if self._cluster.result is None:
             raise Error("the stages are known only at the end; call `finish` on the cluster first")
         return Recovery(row for row in self._cluster.result.recovery if row.fault == self.id)
 
-    def heal(self):
+    def heal(self) -> None:
         """Heals the fault and waits for confirmation. Does nothing if it has ended."""
         try:
             self._cluster._call("Heal", timeout=None, fault=self.id)
@@ -289,10 +308,10 @@ class Fault:
             if error.reason != "NO_SUCH_FAULT":
                 raise
 
-    def __enter__(self):
+    def __enter__(self) -> Fault:
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, *_: object) -> None:
         self.heal()
 
 

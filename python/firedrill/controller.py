@@ -1,12 +1,16 @@
 """The connection to a controller."""
 
+from __future__ import annotations
+
 import ipaddress
 import json
 import os
 import subprocess
 import tempfile
+from collections.abc import Iterator, Sequence
 from importlib import metadata
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 import grpc
@@ -26,6 +30,8 @@ CHANNEL_OPTIONS = [
     ("grpc.http2.max_pings_without_data", 0),
 ]
 
+_Path = str | os.PathLike[str]
+
 
 class Controller:
     """A client of the controller at `url`: `https://HOST:PORT`, or `http://HOST:PORT` on this machine.
@@ -34,10 +40,19 @@ class Controller:
     `tls_cert` and `tls_key` name PEM files: the certificates to trust, and the client's certificate and key.
     """
 
-    def __init__(self, url, *, token_file=None, tls_ca=None, tls_cert=None, tls_key=None):
-        self.url, self._process = url, None
+    def __init__(
+        self,
+        url: str,
+        *,
+        token_file: _Path | None = None,
+        tls_ca: _Path | None = None,
+        tls_cert: _Path | None = None,
+        tls_key: _Path | None = None,
+    ) -> None:
+        self.url = url
+        self._process: subprocess.Popen[bytes] | None = None
         # The runs for which operations were submitted, so that a verdict is owed.
-        self._submitted = set()
+        self._submitted: set[str | None] = set()
         parts = urlsplit(url)
         local = _loopback_address(parts)
         if parts.scheme == "https":
@@ -56,7 +71,7 @@ class Controller:
         self._stub = controller_pb2_grpc.ControllerStub(self.channel)
 
     @classmethod
-    def start(cls, options=("--allow-any",), *, program=None, cwd=None):
+    def start(cls, options: Sequence[str] = ("--allow-any",), *, program: _Path | None = None, cwd: _Path | None = None) -> Controller:
         """Starts a private `firedrill serve` with `options`. It stops with `close`, or when this process ends.
 
         `program` defaults to FIREDRILL_PROGRAM, the one in this package, or `firedrill` in PATH. Runs are written to
@@ -73,6 +88,7 @@ class Controller:
                 )
             except OSError as error:
                 raise Error(f"cannot run `{program}` ({error}); see docs/install.md, or set FIREDRILL_PROGRAM") from None
+            assert process.stdout is not None
             line = process.stdout.readline().decode().strip()
             if not line.startswith("listening "):
                 process.kill()
@@ -83,7 +99,16 @@ class Controller:
         controller._process = process
         return controller
 
-    def cluster(self, system, *, name="python", backend="", seed=None, lease=30, **scenario):
+    def cluster(
+        self,
+        system: dict[str, Any],
+        *,
+        name: str = "python",
+        backend: str = "",
+        seed: int | None = None,
+        lease: float = 30,
+        **scenario: Any,
+    ) -> Cluster:
         """Starts a cluster and returns once its nodes are ready.
 
         `system` and the further keywords, such as `load` and `expect`, are the sections of a scenario file. If this
@@ -94,7 +119,7 @@ class Controller:
         request = controller_pb2.StartRunRequest(scenario_yaml=text, scenario_path=name, backend=backend, seed=seed)
         return Cluster(self, self.call("StartCluster", timeout=None, scenario=request, lease_ms=round(lease * 1e3)), lease)
 
-    def call(self, method, *, timeout=CALL_TIMEOUT, **fields):
+    def call(self, method: str, *, timeout: float | None = CALL_TIMEOUT, **fields: Any) -> Any:
         """Calls a unary method of `firedrill.v1.Controller` with these request fields. Raises `ControllerError`."""
         if method == "SubmitOperations":
             self._submitted.add(fields.get("run"))
@@ -103,7 +128,7 @@ class Controller:
         except grpc.RpcError as error:
             raise ControllerError(error) from None
 
-    def stream(self, method, **fields):
+    def stream(self, method: str, **fields: Any) -> Iterator[Any]:
         """Like `call`, for a method that returns a stream."""
         responses = getattr(self._stub, method)(_request(method, fields), metadata=self._metadata)
         try:
@@ -113,7 +138,7 @@ class Controller:
         finally:
             responses.cancel()
 
-    def close(self):
+    def close(self) -> None:
         """Disconnects. A controller from `start` removes its clusters and exits."""
         self.channel.close()
         if self._process:
@@ -121,10 +146,10 @@ class Controller:
             self._process.communicate(timeout=STOP_TIMEOUT)
             self._process = None
 
-    def __enter__(self):
+    def __enter__(self) -> Controller:
         return self
 
-    def __exit__(self, *_):
+    def __exit__(self, *_: object) -> None:
         self.close()
 
 

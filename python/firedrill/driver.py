@@ -13,6 +13,7 @@ import threading
 import traceback
 import warnings
 from dataclasses import dataclass, field
+from typing import Any
 
 import grpc
 
@@ -39,8 +40,8 @@ class Node:
     name: str
     host: str
     port: int
-    direct: dict  # Bypasses network faults. Use it in `status`.
-    advertised: dict  # As the other nodes know it.
+    direct: dict[str, str]  # Bypasses network faults. Use it in `status`.
+    advertised: dict[str, str]  # As the other nodes know it.
 
 
 @dataclass(frozen=True)
@@ -87,12 +88,12 @@ class Operation:
     local: bool = False  # Whether a replica may answer a get from its own copy.
 
     @property
-    def key(self):
+    def key(self) -> str:
         """The name of a register."""
         return self.log
 
     @property
-    def inbox(self):
+    def inbox(self) -> str:
         """The user or topic that a send goes to."""
         return self.log
 
@@ -111,6 +112,11 @@ class Status:
 class Connection:
     """One connection of `session` to `node`. `client` is what was passed to `ready`."""
 
+    session: Session
+    #: None if the driver sets `routes`. Such a driver may store the node that it chose here.
+    node: Node | None
+    client: Any
+
     def __init__(self, number, session, node, events):
         self.session, self.node, self.client = session, node, None
         self._number, self._events, self._task, self._sends = number, events, None, set()
@@ -118,13 +124,13 @@ class Connection:
         self._closed, self._in_order, self._unpaused = False, asyncio.Lock(), asyncio.Event()
         self._unpaused.set()
 
-    def ready(self, client=None):
+    def ready(self, client: Any = None) -> None:
         """Reports that a message sent from now on, through any node, will reach this session."""
         self.client = client
         if not self._opened.done():
             self._opened.set_result(None)
 
-    async def deliver(self, body, sender=""):
+    async def deliver(self, body: bytes, sender: str = "") -> None:
         """Hands over a message, and waits while the client is paused. Acknowledge the message only afterwards."""
         message = pb.ReceivedMessage(body=body, sender=sender)
         async with self._in_order:
@@ -161,9 +167,9 @@ class Driver:
     #: The client library, its version, and any retries or buffering that could not be turned off.
     description = ""
     #: The client library's exceptions for a system that fails or does not answer.
-    errors = ()
-    #: Its exceptions for an operation that certainly had no effect.
-    rejections = ()
+    errors: tuple[type[BaseException], ...] = ()
+    #: The client library's exceptions for an operation that certainly had no effect.
+    rejections: tuple[type[BaseException], ...] = ()
     #: Whether the driver chooses the nodes. Operations and connections then come without one.
     routes = False
     #: Whether a put or send that is repeated with the same `item` takes effect at most once.
@@ -178,16 +184,16 @@ class Driver:
     accepts_credentials = accepts_tls = False
     #: The same for `shards`, `Session.group` and `Operation.local`.
     accepts_shards = accepts_consumer_groups = accepts_local_reads = False
-    #: Each `Node` by name, from `start` on.
-    nodes: dict
+    #: A dict from node name to `Node`, set before `start`. Iterate over `nodes.values()` to get the nodes.
+    nodes: dict[str, Node]
     #: What the scenario sets, from `start` on.
     credentials: Credentials | None = None
     tls: Tls | None = None
     #: With `accepts_shards`: their number, from `start` on, and the shard of each log and inbox, from `set_up` on.
     shards: int
-    shard_of: dict
+    shard_of: dict[str, int]
 
-    def run(self):
+    def run(self) -> None:
         """Serves firedrill, and exits the process when standard input ends."""
         # Each connection needs a file descriptor or more.
         with contextlib.suppress(ValueError, OSError):

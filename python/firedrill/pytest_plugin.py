@@ -2,9 +2,12 @@
 
 import contextlib
 import re
+from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
+from .cluster import Cluster
 from .controller import Controller
 
 _CLUSTERS = pytest.StashKey["Clusters"]()
@@ -20,7 +23,7 @@ def pytest_addoption(parser):
 
 
 @pytest.fixture(scope="session")
-def firedrill_controller(pytestconfig):
+def firedrill_controller(pytestconfig: pytest.Config) -> Iterator[Controller]:
     """The `firedrill.Controller`."""
     url = pytestconfig.getoption("firedrill_controller")
     files = {name: pytestconfig.getoption(f"firedrill_{name}") for name in _FILE_OPTIONS}
@@ -36,7 +39,7 @@ class Clusters:
         self._name = "-".join(re.findall("[a-z0-9]+", test.lower()))[:48].rstrip("-")
         self._passed = False
 
-    def cluster(self, system, **options):
+    def cluster(self, system: dict[str, Any], **options: Any) -> Cluster:
         """Like `Controller.cluster`. If the test passes without calling `finish`, the verdict can still fail it."""
         cluster = self._stack.enter_context(self._controller.cluster(system, **{"name": self._name, **options}))
         self._started.append(cluster)
@@ -44,7 +47,7 @@ class Clusters:
 
 
 @pytest.fixture
-def firedrill(request, firedrill_controller):
+def firedrill(request: pytest.FixtureRequest, firedrill_controller: Controller) -> Iterator[Clusters]:
     """Starts clusters with `firedrill.cluster(...)`, and removes them after the test."""
     clusters = request.node.stash[_CLUSTERS] = Clusters(firedrill_controller, request.node.name)
     yield clusters
