@@ -2,11 +2,13 @@ description: Valkey Cluster with three primaries and a replica of each, where a 
 install: "`firedrill-install ~/servers valkey-cluster` (no root; in a checkout, it is in release/)"
 system:
   kind: command
-  requires: [valkey-cli]
+  requires: [valkey-server, valkey-cli]
   nodes: 6
   listens: { client: 6379 }
   peers: "{address:client}"
   env:
+    # The program, which a release can replace with another version.
+    SERVER: valkey-server
     # More arguments, such as `--appendonly yes`. By default a node keeps only occasional snapshots.
     OPTIONS: ""
     # Valkey's default is 15000.
@@ -28,7 +30,7 @@ system:
     - sh
     - -c
     - >-
-      exec valkey-server --dir "{disk}" --protected-mode no --repl-diskless-sync-delay 0
+      exec "$SERVER" --dir "{disk}" --protected-mode no --repl-diskless-sync-delay 0
       --cluster-enabled yes --cluster-announce-ip {ip} --cluster-node-timeout $NODE_TIMEOUT_MS $OPTIONS
   setup: [sh, -c, 'valkey-cli --cluster create $(echo {peers} | tr , " ") --cluster-replicas 1 --cluster-yes']
   milestones:
