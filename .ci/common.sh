@@ -64,8 +64,8 @@ install_tools() {
   fi
   command -v jaeger-all-in-one >/dev/null ||
     micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/jaeger" --channel conda-forge jaeger-all-in-one=1.31.0
-  [ -x "$CARGO_TARGET_DIR/linters/bin/helm" ] ||
-    micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/linters" --channel conda-forge actionlint shellcheck lychee kubernetes-helm
+  [ -x "$CARGO_TARGET_DIR/linters/bin/mdbook" ] ||
+    micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/linters" --channel conda-forge actionlint shellcheck lychee kubernetes-helm mdbook=0.5
   release/firedrill-install "$servers"
   [ -x "$python" ] || python3 -m venv "$CARGO_TARGET_DIR/venv"
   "$python" -m pip install --quiet --disable-pip-version-check --requirement docker/telemetry/requirements.txt './python[test]'
