@@ -61,6 +61,8 @@ pub struct Readings {
     pub excluded: usize,
     /// Number of included runs that were inconclusive (exit code 5).
     pub inconclusive: usize,
+    /// Runs that exceeded a budget and would otherwise be inconclusive, for example because a fault missed.
+    pub failed_and_inconclusive: usize,
     /// Number of included runs that exceeded a budget or violated a check.
     pub failed: usize,
     /// Number of those runs that violated a check.
@@ -91,6 +93,7 @@ impl Readings {
             return;
         };
         self.inconclusive += usize::from(exit == Exit::Inconclusive);
+        self.failed_and_inconclusive += usize::from(exit == Exit::Budget && run.exits().contains(&Exit::Inconclusive));
         self.failed += usize::from(matches!(exit, Exit::Budget | Exit::Violation));
         self.violated += usize::from(exit == Exit::Violation);
         *self.runs.entry(run.scenario.clone()).or_default() += 1;

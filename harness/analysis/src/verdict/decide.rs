@@ -86,7 +86,7 @@ pub(super) fn decide(
         contradicted_recoveries.clone(),
         validity::timing_problems(&history, &recovery, &metrics.load),
     ];
-    let mut reasons = mishaps(&history);
+    let mut reasons = mishaps(&history, overload.as_ref());
     reasons.extend(
         invalid
             .into_iter()
@@ -100,7 +100,7 @@ pub(super) fn decide(
             .map(|text| Cause::Unreliable.because(text)),
     );
     reasons.extend(decisive_lag.map(|text| Cause::GeneratorLagged.because(text)));
-    reasons.extend(reasons_from_checks(&history, &findings));
+    reasons.extend(reasons_from_checks(&history, &findings, overload.as_ref()));
     reasons.extend(budgets.iter().filter_map(reason_from_budget));
     let circumstances = Circumstances {
         evidence,
@@ -200,8 +200,8 @@ fn judge_budgets(
     (budgets, overload)
 }
 
-/// Returns what went wrong in the harness itself or in a driver, and the nodes for which the harness gave up waiting.
-fn mishaps(history: &History) -> Vec<Reason> {
+/// Returns what went wrong in the harness itself or in a driver, and what the harness gave up waiting for.
+fn mishaps(history: &History, overload: Option<&Overload>) -> Vec<Reason> {
     let unhealed = history.faults.iter().filter(|it| it.bursts == 0).filter_map(|fault| {
         let why = fault.heal_failed.as_ref()?;
         Some(Cause::CleanupFailed.because(format!("fault {} could not be healed: {why}", fault.id)))
@@ -209,7 +209,13 @@ fn mishaps(history: &History) -> Vec<Reason> {
     let noted = history.harness.iter().filter_map(|event| match event.kind {
         HarnessKind::Interrupted => Some(Cause::Interrupted.because(format!("interrupted: {}", event.text))),
         HarnessKind::DriverFailed => Some(Cause::DriverFailed.because(&event.text)),
+        HarnessKind::TimedOut | HarnessKind::NotFenced | HarnessKind::NotReadBack
+            if overload.is_some_and(Overload::is_severe) =>
+        {
+            Some(Cause::Unreliable.because(&event.text))
+        }
         HarnessKind::TimedOut => Some(Cause::NodeTimedOut.because(&event.text)),
+        HarnessKind::NotFenced | HarnessKind::NotReadBack => Some(Cause::NotReadBack.because(&event.text)),
         HarnessKind::Dirty => Some(Cause::CleanupFailed.because(&event.text)),
         HarnessKind::Failure => Some(Cause::HarnessFailed.because(format!("the harness failed: {}", event.text))),
         _ => None,
@@ -252,7 +258,11 @@ fn unlimited_storage_loss(history: &History) -> Vec<String> {
 }
 
 /// Returns a reason for each check that is violated or undecided. A run that was stopped at a violation gets at least one.
-fn reasons_from_checks(history: &History, findings: &[Finding]) -> Vec<Reason> {
+fn reasons_from_checks(history: &History, findings: &[Finding], overload: Option<&Overload>) -> Vec<Reason> {
+    let undecided = match history.systems.values().any(has_unread_log) && !overload.is_some_and(Overload::is_severe) {
+        true => Cause::NotReadBack,
+        false => Cause::CheckUndecided,
+    };
     let is_stopped = history.has_event(HarnessKind::FailedFast);
     let stopped_by = history.violations.first().filter(|_| is_stopped);
     let mut findings = Vec::from_iter(findings);
@@ -264,7 +274,7 @@ fn reasons_from_checks(history: &History, findings: &[Finding]) -> Vec<Reason> {
         let counterexample = finding.counterexample.as_deref().unwrap_or_default();
         match finding.verdict {
             Verdict::Fail => Some(Cause::CheckViolated.because(format!("check {name} is violated: {counterexample}"))),
-            Verdict::Unknown => Some(Cause::CheckUndecided.because(format!("check {name} is inconclusive: {why}"))),
+            Verdict::Unknown => Some(undecided.because(format!("check {name} is inconclusive: {why}"))),
             Verdict::NotExercised if is_requested(name) => {
                 Some(Cause::CheckUndecided.because(format!("check {name} was requested but not exercised: {why}")))
             }
@@ -273,6 +283,12 @@ fn reasons_from_checks(history: &History, findings: &[Finding]) -> Vec<Reason> {
     });
     let unconfirmed = Cause::StopUnconfirmed.because(format!("{STOPPED}, which this analysis does not confirm"));
     reasons.chain(is_unconfirmed.then_some(unconfirmed)).collect()
+}
+
+/// Returns whether the last read of any log failed.
+fn has_unread_log(system: &SystemView) -> bool {
+    let mut logs = BTreeSet::new();
+    system.reads.iter().rev().any(|it| logs.insert(&it.log) && !it.complete)
 }
 
 fn reason_from_budget(budget: &BudgetResult) -> Option<Reason> {

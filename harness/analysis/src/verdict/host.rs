@@ -191,10 +191,13 @@ impl Overload {
     ) -> bool {
         // The intervals of these metrics already allow for a backlog that the host may have caused.
         let is_about_backlog = |it: Expr| matches!(it.metric.id, Metric::Drained | Metric::TimeToFullRecovery);
-        let is_too_close = |it: &&BudgetResult| it.verdict == BudgetVerdict::Unknown && it.actual.value().is_some();
+        let was_widened = |it: &&BudgetResult| {
+            let below = it.actual.value().zip(it.actual.low()).map(|(value, low)| value - low);
+            it.verdict == BudgetVerdict::Unknown && below >= Some(NOTICEABLE_MS)
+        };
         let mut any = budgets
             .iter()
-            .filter(is_too_close)
+            .filter(was_widened)
             .any(|it| it.expr.parse().is_ok_and(is_about_backlog));
         let mut relaxed = None;
         for (index, expr, budget) in exceeded(budgets) {

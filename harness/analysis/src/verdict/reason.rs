@@ -35,6 +35,8 @@ pub enum Cause {
     HostOverloaded,
     /// A node did not start or stop in time, or was not ready at the end. It may hang, so a batch does not repeat the run.
     NodeTimedOut,
+    /// The system's data could not be read at the end. It may be lost, so a batch does not repeat the run.
+    NotReadBack,
     /// The measurements are incomplete or unreliable. For example, an outage has no fault that explains it.
     Unreliable,
     /// The generator lagged, and that leaves a budget undecided.
@@ -93,6 +95,7 @@ impl Cause {
             Self::InvalidRun         => (Exit::Inconclusive, WholeLoad, Unrelated),
             Self::HostOverloaded     => (Exit::Inconclusive, WholeLoad, Blamed),
             Self::NodeTimedOut       => (Exit::Inconclusive, WholeLoad, MayExplain),
+            Self::NotReadBack        => (Exit::Inconclusive, WholeLoad, MayExplain),
             Self::Unreliable         => (Exit::Inconclusive, WholeLoad, MayExplain),
             Self::GeneratorLagged    => (Exit::Inconclusive, WholeLoad, Blamed),
             Self::CheckUndecided     => (Exit::Inconclusive, WholeLoad, MayExplain),
@@ -241,7 +244,7 @@ pub(super) fn rank(mut reasons: Vec<Reason>, circumstances: Circumstances) -> Ra
 mod tests {
     use super::{Cause::*, *};
 
-    const ALL: [Cause; 16] = [
+    const ALL: [Cause; 17] = [
         Interrupted,
         CleanupFailed,
         HarnessFailed,
@@ -252,6 +255,7 @@ mod tests {
         InvalidRun,
         HostOverloaded,
         NodeTimedOut,
+        NotReadBack,
         Unreliable,
         GeneratorLagged,
         CheckUndecided,

@@ -156,9 +156,7 @@ fn check_harness(history: &History, problems: &mut Vec<String>) {
             HarnessKind::Stalled if !measured.contains(&event.at) => {}
             HarnessKind::Stalled => problems.push(format!("the harness stalled at {at:.3} s: {}", event.text)),
             HarnessKind::NotSteady => problems.push(format!("the steady state was never reached: {}", event.text)),
-            HarnessKind::NotInSync | HarnessKind::NotDrained | HarnessKind::NotFenced | HarnessKind::NotReadBack => {
-                problems.push(event.text.clone())
-            }
+            HarnessKind::NotInSync | HarnessKind::NotDrained => problems.push(event.text.clone()),
             _ => {}
         }
     }

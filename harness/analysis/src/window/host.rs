@@ -2,7 +2,7 @@
 //!
 //! For example, an hour on an idle host is one sample for each phase of the run.
 
-use std::{ops::Range, time::Duration};
+use std::ops::Range;
 
 use firedrill_core::{
     base::{Nanos, millis},
@@ -44,12 +44,11 @@ pub(crate) fn slow_disk_ms(sample: &HostSample) -> Option<f64> {
     sample.disk_latency_ms.filter(|ms| *ms >= DISK_LATENCY_MS_MIN)
 }
 
-/// Returns for how much of the time `during` other programs or the hypervisor kept the run from its processors.
-pub(crate) fn time_short_of_processors(samples: &[HostSample], during: Range<Nanos>) -> Duration {
-    let short = samples.iter().filter(|it| cpu_delay_ms(it).or(steal(it)).is_some());
-    short
-        .map(|it| it.at.min(during.end).since(it.from.max(during.start)))
-        .sum()
+/// Returns the most that other programs and the hypervisor delayed the run `during` this time.
+pub(crate) fn processor_delay_ms(samples: &[HostSample], during: Range<Nanos>) -> f64 {
+    let overlapping = samples.iter().filter(|it| it.from < during.end && during.start < it.at);
+    let delays = overlapping.flat_map(|it| [cpu_delay_ms(it), steal(it).map(|share| share * length_ms(it))]);
+    delays.flatten().sum()
 }
 
 /// Adds `next` to `samples`. The current phase began at `phase_start`.

@@ -222,6 +222,8 @@ fn why_undecided(args: &Args, a: &Readings, b: &Readings, comparison: &Compariso
     };
     let why = match a.runs.keys().chain(b.runs.keys()).find(is_uncovered) {
         _ if b.excluded + b.inconclusive > 0 => "not every run of B has a verdict",
+        _ if b.failed_and_inconclusive > 0 => "a run of B that exceeded a budget also has a reason to be inconclusive",
+        _ if args.run && a.excluded > 0 => "not every run of A has completed",
         _ if a.inconclusive > 0 => "not every run of A has a verdict, so its readings may be too high",
         Some(scenario) => return Some(format!("{scenario} does not have each metric on both sides")),
         None if args.run && !comparison.is_decided() => "the runs so far do not decide; raise --for and add --resume",
@@ -481,6 +483,23 @@ mod tests {
             exceeded,
             [("scripted".to_owned(), "send.downtime < 1s on main".to_owned())]
         );
+    }
+
+    #[test]
+    fn budget_that_both_sides_exceed_hides_no_undecided_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut script = Script {
+            outages: vec![OutageSpec::ms(5000, 7000, Effect::Refuse)],
+            ..Script::default()
+        };
+        for (side, second_budget) in [("a", "send.downtime < 9s"), ("b", "send.election_stage < 1s")] {
+            script.plan.expect.recovery = exprs(&["send.downtime < 1s", second_budget]);
+            for seed in 1..=5 {
+                run_in(&dir.path().join(format!("{side}/{seed}")), &script);
+            }
+        }
+        let exits = ["a", "b"].map(|side| run_compare(&dir.path().join("a"), &dir.path().join(side), &["downtime"]));
+        assert_eq!(exits, [Exit::Pass, Exit::Inconclusive]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use firedrill::scenario::{FaultModel, LoadedScenario, Scenario, WhenEvent};
 use firedrill_backend::{Capability, Plane};
-use firedrill_core::{base::RngStreams, target::Target};
+use firedrill_core::{base::RngStreams, history::Class, target::Target};
 use firedrill_fault::{Impact, RegisteredFault, Variant};
 use rand::{Rng, RngExt as _, seq::IndexedRandom as _};
 use serde_json::{Value, json};
@@ -17,6 +17,8 @@ use super::schedule::{LastingFault, Schedule, duration, millis};
 
 /// The timeout of the longest migration among the variants.
 const MIGRATION_MS: u64 = 300_000;
+
+const NO_LASTING_FAULT: &str = "`progress_within` needs a system of three nodes or more, of which one may be down";
 
 /// How long the links of a [`LinkSet`] are watched for traffic.
 const TRAFFIC_PROBE_MS: u64 = 3000;
@@ -103,7 +105,7 @@ pub(super) struct Generator {
     choices: Vec<Choice>,
     /// The indexes of the choices that have not begun a round lately.
     undrawn: Vec<usize>,
-    /// The classes of operations that define the steady state.
+    /// The classes of operations that must make progress during a lasting fault.
     classes: BTreeSet<String>,
 }
 
@@ -125,6 +127,11 @@ impl Generator {
                 .require
                 .iter()
                 .map(|it| it.class.to_string())
+                .chain(
+                    plan.loads
+                        .iter()
+                        .map(|it| it.class.info().mostly.unwrap_or(it.class).to_string()),
+                )
                 .collect(),
         };
         for (name, system) in scenario.systems() {
@@ -134,7 +141,7 @@ impl Generator {
             let kinds = firedrill_fault::all()
                 .iter()
                 .filter(|kind| !model.exclude.iter().any(|it| it == kind.name));
-            let mut variants = Vec::new();
+            let (mut variants, first_choice) = (Vec::new(), generator.choices.len());
             for (kind, variant) in kinds.flat_map(|kind| kind.variants.iter().map(move |it| (kind, *it))) {
                 // A fault on the way to a dependency counts as hitting that dependency.
                 let dependencies = system.depends_on.iter().filter(|it| is_hit(it));
@@ -190,13 +197,16 @@ impl Generator {
             }
             // A model of the whole scenario does not say that each dependency has those releases.
             let owns_model = system.fault_model.is_some() || scenario.system_named(None).is_some_and(|it| it.0 == name);
+            let promises_progress = model.progress_within.is_some() && is_hit(name) && system.fault_model.is_some();
+            if promises_progress && !generator.choices[first_choice..].iter().any(Choice::can_last) {
+                return Err(format!("system `{name}`: {NO_LASTING_FAULT}"));
+            }
             for release in model.upgrades.iter().filter(|_| is_hit(name) && owns_model) {
                 generator.add_upgrades(name, nodes, &model, release, backend)?;
             }
         }
-        let promises_progress = generator.model.progress_within.is_some();
-        if promises_progress && (generator.classes.is_empty() || !generator.choices.iter().any(Choice::can_last)) {
-            return Err("`progress_within` needs a system of three nodes or more, of which one may be down".to_owned());
+        if generator.model.progress_within.is_some() && !generator.choices.iter().any(Choice::can_last) {
+            return Err(NO_LASTING_FAULT.to_owned());
         }
         match generator.choices.is_empty() {
             true => Err(format!(
@@ -237,6 +247,10 @@ impl Generator {
             });
         }
         Ok(())
+    }
+
+    pub(super) fn demand_progress_of(&mut self, class: Class) {
+        self.classes.insert(class.to_string());
     }
 
     pub(super) fn kinds(&self) -> BTreeSet<&'static str> {

@@ -139,8 +139,16 @@ pub(crate) fn main(args: &Args) -> Ended {
         if let Some(exit) = stopped.filter(|exit| *exit == Exit::Usage) {
             return Err(exit);
         }
-        let summary = Summary::new(&search.findings, &dir, stopped);
-        let text = summary.text(backend) + &batch.discarded_line();
+        let (mut summary, mut remarks) = (Summary::new(&search.findings, &dir, stopped), batch.discarded_line());
+        // A run may have started early, or before a resumption that draws other schedules.
+        if let Some((exit, run)) = search.runner.scheduler.failure_worse_than(summary.exit) {
+            summary = Summary::new(&search.findings, &dir, Some(exit));
+            remarks += &format!(
+                "\nThe exit code comes from another run of this search: {}\n",
+                run.display()
+            );
+        }
+        let text = summary.text(backend) + &remarks;
         let document = batch.write(summary.exit, serde_json::json!(summary))?;
         match (args.format, summary.violations.first()) {
             (Format::Json, _) => out_json(&document),

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use firedrill_core::base::{Exit, HumanDuration};
+use firedrill_core::{
+    base::{Exit, HumanDuration},
+    history::Class,
+};
 
 use super::{
     generator::Generator,
@@ -117,6 +120,9 @@ impl<R: Runner> Search<'_, R> {
             return self.investigate(failure.clone(), empty, control).await;
         }
         let mut generator = Generator::new(base, self.backend, &control.with_leader).or_exit(Exit::Capability)?;
+        if control.has_deliveries {
+            generator.demand_progress_of(Class::Deliver);
+        }
         self.leave_out_idle_links(&mut generator).await?;
         self.findings.kinds = Vec::from_iter(generator.kinds());
         note(&format!("drawing from {}", self.findings.kinds.join(", ")));

@@ -133,6 +133,7 @@ impl Summary {
     pub(super) fn text(&self, backend: &str) -> String {
         let verdict = match self.exit {
             Exit::Pass => "No violation found",
+            Exit::Budget | Exit::Violation => "FAIL",
             _ if self.violations.is_empty() => "INCONCLUSIVE",
             _ => "FAIL",
         };

@@ -95,6 +95,19 @@ fn fault_on_a_dependency_lasts_as_long_as_its_own_model_allows() {
 }
 
 #[test]
+fn progress_is_demanded_of_a_load_that_the_steady_state_leaves_out() {
+    let base = base("progress_within: 10s").with("steady_state", json!({ "require": ["deliver.p99 < 1s"] }));
+    let schedule = Generator::new(&base, "sim", &["main".to_owned()].into())
+        .unwrap()
+        .draw(1, 1);
+    let budgets = schedule.plan("sim").unwrap().expect.recovery;
+    assert_eq!(
+        Vec::from_iter(budgets.iter().map(|it| it.class.to_string())),
+        ["deliver", "send"]
+    );
+}
+
+#[test]
 fn settings_upgrades_and_a_lasting_fault_are_drawn() {
     let mut base = base("upgrades: ['2'], progress_within: 10s");
     let grid = |path: &str| [(path.to_owned(), vec!["4".to_owned(), "6".to_owned()])].into();

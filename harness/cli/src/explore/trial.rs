@@ -7,7 +7,10 @@ use std::{
 };
 
 use firedrill::analysis::{checks::Verdict, verdict::BudgetVerdict};
-use firedrill_core::{base::Exit, history::HarnessKind};
+use firedrill_core::{
+    base::Exit,
+    history::{Class, HarnessKind},
+};
 
 use super::schedule::Schedule;
 use crate::{
@@ -46,6 +49,8 @@ pub(super) struct Trial {
     pub(super) missed_traffic: bool,
     /// The systems whose nodes reported a leader. Only for a run without faults or without a verdict.
     pub(super) with_leader: BTreeSet<String>,
+    /// Whether messages were delivered. Only for the same runs.
+    pub(super) has_deliveries: bool,
 }
 
 impl Trial {
@@ -157,6 +162,10 @@ impl<'a> ScheduledRunner<'a> {
             && let Ok(analysis) = firedrill_analysis::verdict::analyze(&outcome.dir)
         {
             trial.missed_traffic = analysis.history.has_event(HarnessKind::NotTriggered);
+            trial.has_deliveries = analysis
+                .recovery
+                .values()
+                .any(|it| it.baselines.contains_key(&Class::Deliver));
             let systems = analysis.history.systems.into_values();
             trial.with_leader = systems
                 .filter(|it| it.observed.iter().flat_map(|it| it.groups()).any(|it| it.leader))

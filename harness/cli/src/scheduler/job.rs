@@ -106,6 +106,11 @@ pub(super) fn exit_of(ended: &RunEnded) -> Exit {
     code.and_then(Exit::from_code).unwrap_or(Exit::Internal)
 }
 
+fn may_hang(result: &RunResult) -> bool {
+    let mut causes = result.reasons.iter().map(|it| it.cause);
+    causes.any(|it| matches!(it, Cause::NodeTimedOut | Cause::NotReadBack))
+}
+
 /// A finished run.
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
@@ -148,7 +153,7 @@ impl Outcome {
         )
     }
 
-    /// Reads the run in `dir`, if it ran to its end, a node crashed at its start, or it had already failed when it was interrupted or killed.
+    /// Reads the run in `dir`, if it ran to its end, a node crashed or hung, a heal failed, or it had already failed when it was interrupted or killed.
     pub(crate) fn read(job: &Job, dir: &Path) -> Option<Self> {
         let written = std::fs::read_to_string(dir.join("run.json")).ok();
         let was_analyzed = written.is_some();
@@ -162,12 +167,16 @@ impl Outcome {
             },
         );
         let result = read.result.as_ref()?;
-        let crash = (result.exit() == Exit::Internal && !result.exits.is_empty()).then_some(Exit::Internal);
+        let crash_or_hang = match result.exit() {
+            Exit::Internal if !result.exits.is_empty() => Some(Exit::Internal),
+            Exit::HealFailed => Some(Exit::HealFailed),
+            _ => may_hang(result).then_some(Exit::Inconclusive),
+        };
         let exit = result
             .completed()
             .filter(|_| was_analyzed)
             .or(read.proven_failure())
-            .or(crash)?;
+            .or(crash_or_hang)?;
         Some(Self {
             exit,
             reasons: read.reasons_for(exit),
@@ -209,7 +218,7 @@ impl Outcome {
         matches!(self.exit, Exit::Budget | Exit::Violation)
     }
 
-    /// Returns whether the run did not pass, and a node exited by itself, a node timed out, or the system was not back at the end.
+    /// Returns whether the run did not pass, and a node exited by itself or timed out, or the system was not back or not readable at the end.
     ///
     /// A run without a result counts too, because `--timeout` ends just those runs in which the system does not come back.
     pub(crate) fn crashed_or_hung(&self) -> bool {
@@ -224,7 +233,7 @@ impl Outcome {
         };
         self.exit != Exit::Pass
             && (!result.exits.is_empty()
-                || result.reasons.iter().any(|it| it.cause == Cause::NodeTimedOut)
+                || may_hang(result)
                 || result.rows.iter().any(|row| row.is_summary() && is_stuck(row)))
     }
 

@@ -68,6 +68,15 @@ impl Journal {
             let help = "name a new directory with --out; only a batch started there can be continued, with --resume";
             return fail(Exit::Usage, format!("{shown} is not empty: {help}"));
         }
+        if File::open(root)
+            .is_ok_and(|dir| matches!(dir.try_lock().map(|()| dir.unlock()), Err(fs::TryLockError::WouldBlock)))
+        {
+            let help = "repeat the command when they have ended";
+            return fail(
+                Exit::Usage,
+                format!("runs of an earlier command are still going on in {shown}; {help}"),
+            );
+        }
         let action = format!("open {}", path.display());
         let file = fs::create_dir_all(root).and_then(|()| File::options().append(true).create_new(is_new).open(&path));
         let mut file = file.or_fail_to(&action, Exit::Usage)?;
@@ -186,6 +195,18 @@ impl Journal {
         }
     }
 
+    /// Returns the exit code and the directory of each run that failed. A run that crashed or hung counts as inconclusive.
+    pub(super) fn failures(&self) -> impl Iterator<Item = (Exit, PathBuf)> {
+        self.latest.values().filter_map(|record| {
+            let dir = self.root.join(record.dir());
+            match (&record.state, Outcome::read(&Job::default(), &dir)) {
+                (_, Some(run)) if run.has_failed() => Some((run.exit, dir)),
+                (State::Abandoned(..), _) | (State::Counted, None) => Some((Exit::Inconclusive, dir)),
+                (_, run) => (!run?.may_be_replaced()).then_some((Exit::Inconclusive, dir)),
+            }
+        })
+    }
+
     /// Copies the runs of the batch in `shard`. Each must be among `jobs` and new, so that no failure is left out.
     pub(super) fn merge(&mut self, shard: &Path, jobs: &[Job]) -> Ended<()> {
         let (records, _) = read(shard, &self.header)?;
@@ -212,6 +233,13 @@ impl Journal {
         }
         Ok(())
     }
+}
+
+/// Prevents a resumption of the batch that holds `run`, until the returned file is closed. A worker outlives a batch that is
+/// killed, and may still record a failure.
+pub(super) fn prevent_resumption(run: &Path) -> Option<File> {
+    let root = File::open(run.ancestors().find(|it| it.join(FILE_NAME).is_file())?).ok()?;
+    root.try_lock_shared().ok().map(|()| root)
 }
 
 /// Returns the records in `root`, and the length of the file without a last line that a crash has torn.
@@ -266,6 +294,7 @@ mod tests {
             (Exit::Pass, None, None),
             (Exit::Interrupted, None, None),
             (Exit::Budget, None, Some(Exit::Budget)),
+            (Exit::HealFailed, None, Some(Exit::HealFailed)),
         ] {
             let (root, job) = (
                 tempfile::tempdir().unwrap(),
@@ -284,8 +313,15 @@ mod tests {
             journal.file.write_all(b"{\"torn").unwrap();
             assert!(Journal::open(root.path(), "run", true).is_err(), "it is in use");
             journal.file.unlock().unwrap();
+            let worker = prevent_resumption(&dir).unwrap();
+            assert!(Journal::open(root.path(), "run", true).is_err(), "a worker still runs");
+            worker.unlock().unwrap();
             let mut journal = Journal::open(root.path(), "run", true).unwrap();
             assert_eq!(journal.outcome(&job).unwrap().map(|it| it.exit), expected);
+            assert_eq!(
+                journal.failures().next().is_some(),
+                expected.is_some_and(|it| it != Exit::Pass)
+            );
             assert!(
                 journal
                     .outcome(&Job {

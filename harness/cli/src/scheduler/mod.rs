@@ -267,6 +267,13 @@ impl<'a> Scheduler<'a> {
         }
     }
 
+    /// Returns the worst run of the whole batch if it is worse than `exit`. That includes runs which no caller has asked for.
+    pub(crate) fn failure_worse_than(&self, exit: Exit) -> Option<(Exit, PathBuf)> {
+        let rank = |exit| Exit::PRECEDENCE.iter().position(|it| *it == exit);
+        let worst = self.journal.failures().min_by_key(|it| rank(it.0));
+        worst.filter(|it| rank(it.0) < rank(exit))
+    }
+
     /// Fails if a resumed batch has a run that is not among `jobs`.
     pub(crate) fn check_all_among(&self, jobs: &[Job]) -> Ended<()> {
         self.journal.check_all_among(jobs)
@@ -538,7 +545,8 @@ impl<'a> Scheduler<'a> {
                 return Ok(());
             }
         };
-        if outcome.exit == Exit::Interrupted && !self.signals.any_received() {
+        let is_cut_off = outcome.exit == Exit::Interrupted && !self.signals.any_received();
+        if is_cut_off || (has_timed_out && outcome.is_complete() && outcome.may_be_replaced()) {
             match (outcome.proven_failure(), self.options.timeout.filter(|_| has_timed_out)) {
                 (Some(failure), _) => (outcome.exit, outcome.reasons) = (failure, outcome.reasons_for(failure)),
                 (None, Some(limit)) => {

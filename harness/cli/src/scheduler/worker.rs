@@ -69,6 +69,7 @@ pub(crate) fn main(parent: u32) -> Ended {
         return Err(Exit::Interrupted);
     }
     let order: Order = serde_json::from_reader(io::stdin().lock()).or_exit(Exit::Usage)?;
+    let _lock = order.dir.as_deref().and_then(super::journal::prevent_resumption);
     runtime::try_block_on(async {
         let (mut signals, connection) = (Signals::listen_or_report()?, Connection::embedded().await?);
         let ran = connection.run_until_signal(&order, &mut signals).await;

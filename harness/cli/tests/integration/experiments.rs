@@ -276,3 +276,20 @@ pub(super) fn search_does_not_repeat_a_control_whose_node_crashes_or_hangs_at_it
         assert_eq!(journal.matches("\"started\"").count(), 1, "{journal}");
     }
 }
+
+pub(super) fn resumed_search_keeps_a_violation_in_a_schedule_that_it_no_longer_draws() {
+    let bench = bench();
+    let search = ["explore", "--system=scenario.yaml", "--runs=1", "--faults=1"];
+    assert_output(&bench.output(&search), 0, &[]);
+    let corrupting = [
+        "--set=system.inject_bug=corrupt",
+        "--set=load[0].rate=50/s",
+        "--out=runs/explore-1/old",
+    ];
+    run(&bench, &corrupting, 7, &[]);
+    let record = r#"{"job":"old","fingerprint":"","attempt":1,"state":"counted","elapsed_ms":0}"#;
+    let journal = "runs/explore-1/batch.jsonl";
+    bench.write(journal, format!("{}{record}\n", bench.read(journal)));
+    let resumed = bench.output(&[&search[..], &["--resume=runs/explore-1"]].concat());
+    assert_output(&resumed, 7, &["FAIL", "explore-1/old"]);
+}

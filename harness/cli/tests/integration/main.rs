@@ -60,6 +60,7 @@ fn untimed_tests() -> Vec<UntimedTest> {
         find_brackets_the_longest_outage_within_the_budget,
         resume_keeps_a_timeout_and_the_failure_of_a_killed_run,
         resume_keeps_a_crash_at_the_start,
+        resumed_search_keeps_a_violation_in_a_schedule_that_it_no_longer_draws,
         search_does_not_repeat_a_control_whose_node_crashes_or_hangs_at_its_start,
         merge_passes_only_with_every_shard,
         matrix_passes_only_with_every_shard,

@@ -289,9 +289,13 @@ fn too_little_traffic_is_not_blamed_on_the_host() {
 
 /// The fault ends at 6.2 s. Deliveries pause again from 12 s to 12.6 s.
 #[test]
-fn late_backlog_is_inconclusive_only_if_the_host_was_overloaded_just_then() {
-    let ends = [12_000, 9000].map(|overloaded_ms| {
-        let analysis = on_host(&script(), "deliver.drained < 2s", &busy(1.8), |events| {
+fn late_backlog_is_inconclusive_only_if_the_hosts_delay_at_that_time_explains_it() {
+    let ends = [(12_000, 100.0), (9000, 100.0), (12_000, 20.0)].map(|(overloaded_ms, waited_ms)| {
+        let sample = HostSample {
+            run_queue_ms: Some(waited_ms),
+            ..busy(1.8)
+        };
+        let analysis = on_host(&script(), "deliver.drained < 2s", &sample, |events| {
             let overloaded = Nanos::from_millis(overloaded_ms)..Nanos::from_millis(overloaded_ms + 1000);
             events.retain(|it| !matches!(it, Event::Host(sample) if !overloaded.contains(&sample.from)));
             let pause = Nanos::from_millis(12_000)..Nanos::from_millis(12_600);
@@ -301,5 +305,31 @@ fn late_backlog_is_inconclusive_only_if_the_host_was_overloaded_just_then() {
         });
         (analysis.exit(), analysis.blames_host)
     });
-    assert_eq!(ends, [(Exit::Inconclusive, true), (Exit::Budget, false)]);
+    assert_eq!(
+        ends,
+        [(Exit::Inconclusive, true), (Exit::Budget, false), (Exit::Budget, false)]
+    );
+}
+
+#[test]
+fn only_a_severe_overload_explains_a_timeout_or_a_failed_final_read() {
+    use firedrill_analysis::verdict::Cause;
+    for (kind, cause) in [
+        (HarnessKind::TimedOut, Cause::NodeTimedOut),
+        (HarnessKind::NotFenced, Cause::NotReadBack),
+        (HarnessKind::NotReadBack, Cause::NotReadBack),
+    ] {
+        let causes = [busy(1.8), starved()].map(|sample| {
+            on_host(&script(), "send.downtime < 5s", &sample, |it| it.push(harness(kind))).reasons[1].cause
+        });
+        assert_eq!(causes, [cause, Cause::Unreliable]);
+    }
+    let unread = on_host(&script(), "send.downtime < 5s", &busy(1.8), |events| {
+        for event in events {
+            if let Event::Read(read) = event {
+                read.complete = false;
+            }
+        }
+    });
+    assert_eq!(unread.reasons[1].cause, Cause::NotReadBack);
 }

@@ -17,7 +17,7 @@ use crate::{
             sample_index::SampleIndex,
         },
     },
-    window::host::time_short_of_processors,
+    window::host::processor_delay_ms,
 };
 
 /// A backlog that forms after the heal counts if it lasts this long and exceeds twice the usual level. Less is jitter.
@@ -249,9 +249,10 @@ pub(crate) fn drained(
         .chain(delayed.chain(overdue).map(|(_, shown)| shown))
         .fold(healed, |latest, shown| latest.max(*shown));
     let with_excursion = |last: Option<&(Nanos, Nanos, i64)>| last.map_or(delivered, |it| delivered.max(it.1));
-    // A new backlog that lasted only while the host was overloaded may not be the system's, so the lower limit leaves it out.
+    // The host's delay builds up a backlog, which may take as long again to work off. The lower limit leaves such a backlog out.
     let without_host = with_excursion(excursions.clone().rfind(|(since, until, _)| {
-        *since <= healed || until.since(*since) >= BACKLOG_MIN + time_short_of_processors(host, *since..*until)
+        *since <= healed
+            || millis(until.since(since.plus(BACKLOG_MIN))) >= 2.0 * processor_delay_ms(host, *since..*until)
     }));
     match with_excursion(excursions.next_back()) {
         NEVER => Measurement::Never,
