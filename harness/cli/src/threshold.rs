@@ -162,6 +162,9 @@ impl Search {
         let undecided = list(|it| !has_verdict(it))
             .map(|it| format!("; no verdict at {it}"))
             .unwrap_or_default();
+        let violated = list(|it| it == Exit::Violation)
+            .map(|it| format!("; a check is violated at {it}"))
+            .unwrap_or_default();
         let (text, exit) = match (
             step,
             list(|it| it == Exit::Pass),
@@ -206,7 +209,7 @@ impl Search {
             passes: step.map(|it| self.text(it.0)),
             fails: step.map(|it| self.text(it.1)),
             is_monotonic: steps.len() < 2,
-            text: format!("{}: {text}{undecided}", self.path),
+            text: format!("{}: {text}{violated}{undecided}", self.path),
             exit: Exit::worst(mishaps.chain([exit])),
         }
     }
@@ -260,6 +263,15 @@ mod tests {
             "passes at 13/s and fails at 19/s (a budget); no verdict",
             Exit::Pass,
         );
+    }
+
+    #[test]
+    fn names_a_violation_beyond_the_step() {
+        let mut search: Search = "x=1..3".parse().unwrap();
+        for (value, exit) in (1..).zip([Exit::Pass, Exit::Budget, Exit::Violation]) {
+            search.add(value, exit);
+        }
+        assert!(search.conclude().text.ends_with("(a budget); a check is violated at 3"));
     }
 
     #[test]

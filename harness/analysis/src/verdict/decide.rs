@@ -214,6 +214,9 @@ fn mishaps(history: &History, overload: Option<&Overload>) -> Vec<Reason> {
         {
             Some(Cause::Unreliable.because(&event.text))
         }
+        HarnessKind::TimedOut if history.faults.is_empty() && overload.is_some_and(Overload::may_starve_a_start) => {
+            Some(Cause::Unreliable.because(&event.text))
+        }
         HarnessKind::TimedOut => Some(Cause::NodeTimedOut.because(&event.text)),
         HarnessKind::NotFenced | HarnessKind::NotReadBack => Some(Cause::NotReadBack.because(&event.text)),
         HarnessKind::Dirty => Some(Cause::CleanupFailed.because(&event.text)),

@@ -42,6 +42,8 @@ pub(crate) struct Overload {
     intervals: Vec<Interval>,
     /// The length of all sampled intervals.
     sampled_ms: f64,
+    /// For how long some task waited for a processor while other programs kept the host busy.
+    contended_ms: f64,
     /// What was measured, as a sentence.
     pub(crate) cause: String,
     /// False once [`Self::widen`] has shown that it changed no recovery time by [`NOTICEABLE_MS`] or more.
@@ -94,6 +96,10 @@ impl Overload {
         };
         let intervals: Vec<Interval> = samples.clone().filter_map(interval).collect();
         let busy = samples.clone().filter(|it| cpu_delay_ms(it).is_some());
+        let contended_ms = busy
+            .clone()
+            .filter_map(|it| Some(it.cpu_pressure? * length_ms(it)))
+            .sum();
         let pressure = mean(busy.clone().filter_map(|it| it.cpu_pressure));
         let pressure = pressure.map_or_else(String::new, |it| format!(" (CPU pressure {:.0} %)", it * 100.0));
         let processors = samples.clone().next()?.processors;
@@ -112,6 +118,7 @@ impl Overload {
         (!intervals.is_empty()).then_some(Self {
             intervals,
             sampled_ms,
+            contended_ms,
             cause,
             is_noticeable: true,
         })
@@ -134,6 +141,11 @@ impl Overload {
     /// Returns whether the run lost so much time that the system may never have had a chance to recover.
     pub(crate) fn is_severe(&self) -> bool {
         self.intervals.iter().map(|it| it.lost_ms).sum::<f64>() >= self.sampled_ms / 2.0
+    }
+
+    /// Returns whether a node may have lacked the processor time to start. The harness only waits then, so it loses little time itself.
+    pub(super) fn may_starve_a_start(&self) -> bool {
+        self.contended_ms >= self.sampled_ms * STARVED_MIN
     }
 
     /// Returns the most that the host may have added to a time that was measured as `span_ms`.

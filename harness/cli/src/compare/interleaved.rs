@@ -128,6 +128,11 @@ async fn run(
             ended += 1;
         }
         if ended < 2 * runs {
+            if last.is_some() {
+                note(&format!(
+                    "the next test needs {runs} runs on each side, so the table has only the runs of the last test"
+                ));
+            }
             break;
         }
         let comparison = last.insert(compare_at_look(&readings[0], &readings[1], &args.wanted()));

@@ -1,6 +1,6 @@
 //! Decides which schedule runs next: a control, a random one, a variation of the slowest, or a simplification.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use firedrill_core::{
     base::{Exit, HumanDuration},
@@ -52,6 +52,22 @@ pub(super) struct Limits {
 }
 
 impl Limits {
+    /// Estimates the time left after this many `schedules`, from their average or from `--for`.
+    fn time_left(&self, schedules: usize, elapsed_ms: u64) -> Option<Duration> {
+        let runs = self.runs.or(self.time.is_none().then_some(RUNS_DEFAULT));
+        let each_ms = elapsed_ms.checked_div(schedules as u64);
+        let by_count = runs
+            .zip(each_ms)
+            .map(|(runs, ms)| u64::from(runs).saturating_sub(schedules as u64) * ms);
+        let by_time = self.time.map(|it| it.as_millis().saturating_sub(elapsed_ms));
+        by_count
+            .into_iter()
+            .chain(by_time)
+            .min()
+            .filter(|ms| *ms > 0)
+            .map(Duration::from_millis)
+    }
+
     /// Returns whether the schedule with this `number`, counted from 1, may still start.
     fn allow(&self, number: usize, elapsed_ms: u64) -> bool {
         let runs = self
@@ -230,6 +246,8 @@ impl<R: Runner> Search<'_, R> {
             .run(
                 schedule,
                 &format!("[{:>2}:{:02}] {purpose}:", seconds / 60, seconds % 60),
+                self.limits
+                    .time_left(self.findings.schedules.len(), self.findings.elapsed_ms),
             )
             .await?;
         self.findings.elapsed_ms = self.runner.elapsed_ms();

@@ -142,7 +142,7 @@ struct Scripted<F> {
 }
 
 impl<F: FnMut(&Schedule) -> Trial> Runner for Scripted<F> {
-    async fn run(&mut self, schedule: &Schedule, _: &str) -> Ended<Trial> {
+    async fn run(&mut self, schedule: &Schedule, _: &str, _: Option<std::time::Duration>) -> Ended<Trial> {
         self.elapsed_ms += 1000;
         Ok((self.script)(schedule))
     }

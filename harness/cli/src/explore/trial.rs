@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
+    time::Duration,
 };
 
 use firedrill::analysis::{checks::Verdict, verdict::BudgetVerdict};
@@ -104,7 +105,7 @@ impl Trial {
 /// Gives the search the results of schedules.
 pub(super) trait Runner {
     /// `label` starts the line that shows the progress.
-    async fn run(&mut self, schedule: &Schedule, label: &str) -> Ended<Trial>;
+    async fn run(&mut self, schedule: &Schedule, label: &str, time_left: Option<Duration>) -> Ended<Trial>;
 
     /// Names the schedules that the search expects to run next, so that they can start early.
     fn prepare<'a>(&mut self, schedules: impl Iterator<Item = &'a Schedule>) -> Ended<()>;
@@ -191,9 +192,10 @@ impl<'a> ScheduledRunner<'a> {
 }
 
 impl Runner for ScheduledRunner<'_> {
-    async fn run(&mut self, schedule: &Schedule, label: &str) -> Ended<Trial> {
+    async fn run(&mut self, schedule: &Schedule, label: &str, time_left: Option<Duration>) -> Ended<Trial> {
         let (dir, line) = (schedule.directory(), format!("{label} {}", schedule.outline()));
-        self.scheduler.activity = Some(line.clone());
+        let left = time_left.map(|it| format!("about {} left ", indicatif::HumanDuration(it)));
+        self.scheduler.activity = Some(left.unwrap_or_default() + &line);
         let trial = match self.job(schedule, self.job_name(&dir, 0)) {
             Ok(job) => {
                 let outcome = Box::pin(self.scheduler.wait(job)).await?;

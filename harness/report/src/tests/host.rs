@@ -1,5 +1,6 @@
 //! Tests of verdicts on an overloaded host and with a lagging generator.
 
+use firedrill_analysis::verdict::Cause;
 use firedrill_core::history::HostSample;
 
 use super::*;
@@ -313,7 +314,6 @@ fn late_backlog_is_inconclusive_only_if_the_hosts_delay_at_that_time_explains_it
 
 #[test]
 fn only_a_severe_overload_explains_a_timeout_or_a_failed_final_read() {
-    use firedrill_analysis::verdict::Cause;
     for (kind, cause) in [
         (HarnessKind::TimedOut, Cause::NodeTimedOut),
         (HarnessKind::NotFenced, Cause::NotReadBack),
@@ -332,4 +332,24 @@ fn only_a_severe_overload_explains_a_timeout_or_a_failed_final_read() {
         }
     });
     assert_eq!(unread.reasons[1].cause, Cause::NotReadBack);
+}
+
+#[test]
+fn timeout_before_any_fault_is_explained_by_constant_contention() {
+    let healthy = Script {
+        outages: Vec::new(),
+        ..script()
+    };
+    let causes = [0.9, 0.4].map(|pressure| {
+        let sample = HostSample {
+            cpu_pressure: Some(pressure),
+            ..busy(1.8)
+        };
+        on_host(&healthy, "send.p99 < 1s", &sample, |it| {
+            it.push(harness(HarnessKind::TimedOut))
+        })
+        .reasons[1]
+            .cause
+    });
+    assert_eq!(causes, [Cause::Unreliable, Cause::NodeTimedOut]);
 }

@@ -74,6 +74,8 @@ struct State {
     /// All events of the run's timeline. They are few, and never released.
     timeline: Vec<Arc<Event>>,
     length: usize,
+    /// The writer does not pause until the file has this many events.
+    urgent_length: usize,
     bytes: usize,
     dropped: u64,
     closed: bool,
@@ -162,6 +164,8 @@ impl Recorder {
     /// Appends an event without waiting for the disk. Does nothing after [`Recorder::finish`].
     pub fn record(&self, event: Event) {
         let bytes = estimate(&event);
+        // A kill of the harness must not erase a failure, or a resumed batch would repeat the run.
+        let is_urgent = matches!(event, Event::Process(_) | Event::Violation(_) | Event::Harness(_));
         let (length, extends_timeline) = {
             let mut state = self.shared.lock();
             let timeline = state.timeline.len();
@@ -186,10 +190,13 @@ impl Recorder {
                 state.bytes += bytes;
                 state.push(event);
             }
+            if is_urgent {
+                state.urgent_length = state.length;
+            }
             (state.length, state.timeline.len() > timeline)
         };
-        // The writer wakes on a timer, so notify it only when a full batch is ready.
-        if length.is_multiple_of(BATCH) {
+        // The writer wakes on a timer, so notify it only for an urgent event or a full batch.
+        if is_urgent || length.is_multiple_of(BATCH) {
             self.shared.wake_writer.notify_one();
         }
         // A notification costs more than the rest of this function, and most subscribers poll.
@@ -456,7 +463,9 @@ fn write_once(shared: &Shared, writer: &mut Writer) -> io::Result<bool> {
     let state = shared.lock();
     let _waited = shared
         .wake_writer
-        .wait_timeout_while(state, FLUSH_EVERY, |state| !state.closed && state.length < seen + BATCH)
+        .wait_timeout_while(state, FLUSH_EVERY, |state| {
+            !state.closed && state.urgent_length <= seen && state.length < seen + BATCH
+        })
         .unwrap_or_else(PoisonError::into_inner);
     Ok(false)
 }
