@@ -386,7 +386,8 @@ impl Generator {
             if let Some(second) = second.filter(|_| drawn.len() < count && rng.random_ratio(2, 3)) {
                 let mut when = json!({ "event": event, "timeout": duration(lasts_ms + self.settle_ms) });
                 match event {
-                    WhenEvent::Injected => when["delay"] = duration(100 * rng.random_range(5..first_ms / 100)),
+                    // A fault that takes effect only after the first has ended would leave the run without a verdict.
+                    WhenEvent::Injected => when["delay"] = duration(100 * rng.random_range(5..=first_ms / 200)),
                     // The leader may keep its place.
                     WhenEvent::LeaderElected => {
                         (when["timeout"], when["start_on_timeout"]) = (duration(2 * longest_ms), true.into())

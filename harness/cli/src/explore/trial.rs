@@ -15,7 +15,7 @@ use firedrill_core::{
 
 use super::schedule::Schedule;
 use crate::{
-    error::Ended,
+    error::{Ended, OrExit as _},
     output::note,
     scheduler::{Job, Outcome, Scheduler},
 };
@@ -201,10 +201,17 @@ impl Runner for ScheduledRunner<'_> {
                 let outcome = Box::pin(self.scheduler.wait(job)).await?;
                 self.evaluate(schedule, &outcome)
             }
-            Err(why) => Trial {
-                no_verdict: Some(why),
-                ..Trial::default()
-            },
+            Err(why) => {
+                // If a program of the system has gone, no later schedule can run either.
+                schedule
+                    .with_steps(Vec::new())
+                    .plan(self.backend)
+                    .or_exit(Exit::Capability)?;
+                Trial {
+                    no_verdict: Some(why),
+                    ..Trial::default()
+                }
+            }
         };
         note(&format!("{line}: {} ({dir})", trial.describe()));
         *self.seen.entry(dir.clone()).or_default() += 1;
