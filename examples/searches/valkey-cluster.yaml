@@ -6,6 +6,13 @@ description: Valkey Cluster syncs each write, and is upgraded from 9.0 among ran
 system:
   preset: valkey-cluster
   env: { SERVER: valkey-server-9.0 }
+  # The preset's command, with the program in a variable.
+  command:
+    - sh
+    - -c
+    - >-
+      exec "$SERVER" --dir "{disk}" --protected-mode no --repl-diskless-sync-delay 0
+      --cluster-enabled yes --cluster-announce-ip {ip} --cluster-node-timeout $NODE_TIMEOUT_MS $OPTIONS
   releases:
     current: { env: { SERVER: valkey-server } }
 fault_model: { down: one, power_loss: one, disk_loss: one, upgrades: [current] }

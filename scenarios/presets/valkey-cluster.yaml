@@ -2,13 +2,11 @@ description: Valkey Cluster with three primaries and a replica of each, where a 
 install: "`firedrill-install ~/servers valkey-cluster` (no root; in a checkout, it is in release/)"
 system:
   kind: command
-  requires: [valkey-server, valkey-cli]
+  requires: [valkey-cli]
   nodes: 6
   listens: { client: 6379 }
   peers: "{address:client}"
   env:
-    # The program, which a release can replace with another version.
-    SERVER: valkey-server
     # More arguments, such as `--appendonly yes`. By default a node keeps only occasional snapshots.
     OPTIONS: ""
     # Valkey's default is 15000.
@@ -30,7 +28,7 @@ system:
     - sh
     - -c
     - >-
-      exec "$SERVER" --dir "{disk}" --protected-mode no --repl-diskless-sync-delay 0
+      exec valkey-server --dir "{disk}" --protected-mode no --repl-diskless-sync-delay 0
       --cluster-enabled yes --cluster-announce-ip {ip} --cluster-node-timeout $NODE_TIMEOUT_MS $OPTIONS
   setup: [sh, -c, 'valkey-cli --cluster create $(echo {peers} | tr , " ") --cluster-replicas 1 --cluster-yes']
   milestones:
