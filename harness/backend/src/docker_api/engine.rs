@@ -1,6 +1,6 @@
 //! Docker engine access: connecting, checking prerequisites, and finding and removing a run's labelled resources.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bollard::{
     Docker,
@@ -12,7 +12,6 @@ use bollard::{
     },
 };
 use firedrill_core::base::RunClock;
-use futures_util::future::join_all;
 use tokio::sync::oneshot;
 
 use super::{
@@ -236,7 +235,8 @@ pub(crate) fn failed<E: Into<BoxError>>(what: impl Into<String>) -> impl FnOnce(
 /// Ids of containers and networks, and names of volumes.
 struct Resources {
     containers: Vec<String>,
-    networks: Vec<String>,
+    /// The engine can list a network twice.
+    networks: BTreeSet<String>,
     volumes: Vec<String>,
 }
 
@@ -298,7 +298,7 @@ pub(crate) async fn remove_run(run: &str, system: Option<&str>, clock: RunClock)
 }
 
 /// Removes the resources that carry all `labels`, and returns those that remain after the timeout. `settled` means that
-/// none is still being created.
+/// none is still being created. If the engine refuses to remove a network, the list ends with the engine's reason.
 pub(crate) async fn remove_labelled(
     labels: &[String],
     mut settled: bool,
@@ -307,27 +307,40 @@ pub(crate) async fn remove_labelled(
     let asked = || failed("remove the Docker resources of a run");
     let docker = connect(REQUEST_TIMEOUT).await.map_err(asked())?;
     let until = clock.now().plus(REMOVE_TIMEOUT);
+    let mut refusals = Vec::new();
     loop {
         let owned = owned(&docker, labels).await.map_err(asked())?;
         let left = describe(&owned);
-        if (left.is_empty() && settled) || clock.now() >= until {
-            return Ok(left);
-        }
         if left.is_empty() {
+            if settled {
+                return Ok(left);
+            }
             clock.sleep(CREATION_GRACE).await;
             settled = true;
             continue;
         }
-        join_all(owned.containers.iter().map(|id| remove(&docker, id))).await;
+        if clock.now() >= until {
+            return Ok([left, refusals].concat());
+        }
+        for id in &owned.containers {
+            remove(&docker, id).await;
+        }
+        refusals.clear();
         for id in owned.networks {
             // The next poll shows the outcome. Another process may be removing it too.
-            let _ = docker.remove_network(&id).await;
+            if let Err(error) = docker.remove_network(&id).await {
+                refusals.push(describe_refusal(&error));
+            }
         }
         for name in owned.volumes {
             let _ = docker.remove_volume(&name, None::<RemoveVolumeOptions>).await;
         }
         clock.sleep(POLL_INTERVAL).await;
     }
+}
+
+fn describe_refusal(error: &Error) -> String {
+    format!("{error} (if `docker network inspect` lists no container, restart the Docker engine)")
 }
 
 /// Removes the image tags in `repository`. An image with another tag stays, and so do parent layers, as a build cache.
@@ -389,6 +402,9 @@ pub(crate) async fn restore_container(id: &str, frozen: bool, since: Option<&str
 }
 
 /// Force-removes a container and its anonymous volumes. Errors are ignored.
+///
+/// Remove the containers of a network one at a time. If several leave at once, Docker 20.10 can miscount the network's
+/// endpoints, and then refuses to remove the network until the engine restarts (moby/moby#43286).
 pub(crate) async fn remove(docker: &Docker, id: &str) {
     let options = RemoveContainerOptions {
         force: true,

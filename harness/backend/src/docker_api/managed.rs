@@ -20,7 +20,6 @@ use bollard::{
     query_parameters::InspectNetworkOptions,
 };
 use firedrill_core::base::lock;
-use futures_util::future::join_all;
 use testcontainers::{
     ContainerAsync, ContainerRequest, CopyToContainer, ImageExt as _,
     core::{WaitFor, client::docker_client_instance},
@@ -177,10 +176,12 @@ impl Containers {
         }
     }
 
-    /// Removes all containers concurrently.
+    /// Removes all containers, one at a time for the reason given at [`engine::remove`].
     pub(crate) async fn remove_all(&self) {
         let names: Vec<String> = lock(&self.handles).keys().cloned().collect();
-        join_all(names.iter().map(|name| self.remove(name))).await;
+        for name in &names {
+            self.remove(name).await;
+        }
     }
 }
 
