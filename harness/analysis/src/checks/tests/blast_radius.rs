@@ -138,6 +138,27 @@ fn concurrent_faults_take_a_majority_only_if_their_nodes_fall_silent() {
 }
 
 #[test]
+fn silent_follower_affects_a_shard_of_two_replicas_but_not_of_three() {
+    for (holders, expected) in [
+        (&["n1", "n3"][..], Verdict::NotExercised),
+        (&["n1", "n2", "n3"], Verdict::Fail),
+        (&["n2", "n3"], Verdict::Fail),
+    ] {
+        let found = run_check(|event| match event {
+            Event::Observed(it) if it.node == "n1" && it.at > Nanos::from_millis(FAULT_MS) => it.status = None,
+            Event::Observed(it) if holders.contains(&it.node.as_str()) => {
+                let is_leader = it.node == "n3";
+                let groups = &mut it.status_mut().unwrap().groups;
+                groups.push(groups[0].clone());
+                (groups[1].group, groups[1].leader) = ("shard:1".to_owned(), is_leader);
+            }
+            _ => failing("shard:1", FAULT_MS)(event),
+        });
+        assert_eq!(found.verdict, expected, "{holders:?}");
+    }
+}
+
+#[test]
 fn cut_link_affects_its_clients() {
     let cut = |zone: &'static str| {
         let mut mutate = failing("shard:1", FAULT_MS);

@@ -249,8 +249,10 @@ fn was_silent(system: &SystemView, fault: &FaultWindow, node: &str) -> bool {
     during.all(|it| it.node != node || it.groups().is_empty())
 }
 
-/// Returns the shards whose majority `fault` takes together with other active faults. Faults that start at the same time
-/// do not see each other when they list their shards.
+/// Returns the shards whose majority `fault` takes, alone or together with other active faults.
+///
+/// The fault's own list of shards can lack them. Faults that start at the same time do not see each other, and only the
+/// nodes' reports tell which nodes of an external system hold a shard.
 fn without_majority(history: &History, system: &SystemView, fault: &FaultWindow) -> Vec<String> {
     let hit = hit_at(fault);
     let active = history.faults_of(&system.name).filter(|it| {
@@ -260,7 +262,7 @@ fn without_majority(history: &History, system: &SystemView, fault: &FaultWindow)
     });
     let down = BTreeSet::from_iter(active.flat_map(|it| it.targets.iter().filter(|node| was_silent(system, it, node))));
     let mut holders: BTreeMap<&String, BTreeSet<&String>> = BTreeMap::new();
-    for report in reports_before(system, fault).filter(|_| down.iter().any(|it| !fault.targets.contains(it))) {
+    for report in reports_before(system, fault) {
         for group in report.groups() {
             holders.entry(&group.group).or_default().insert(&report.node);
         }
