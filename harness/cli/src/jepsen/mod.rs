@@ -76,11 +76,12 @@ pub(crate) fn check(file: &Path, model: Model, options: &Options, format: Format
     let (operations, keys, time) = (histories.values().flatten().count(), histories.len(), |at| {
         format!("line {}", import::line(at))
     });
+    let keys = format!("{keys} {}", if keys == 1 { "key" } else { "keys" });
     let lines = window.as_ref().map(|it| it.1.lines(&time)).unwrap_or_default();
     let (exit, text) = match (&window, outcome.undecided.first()) {
         (Some((key, _)), _) => {
             let (count, lines) = (outcome.violated.len(), lines.join("\n  "));
-            let head = format!("FAIL: {count} of {keys} keys are not linearizable, starting from {initial}.");
+            let head = format!("FAIL: not linearizable on {count} of {keys}, starting from {initial}.");
             (
                 Exit::Violation,
                 format!("{head} No order explains these operations on {key}:\n  {lines}"),
@@ -102,7 +103,7 @@ pub(crate) fn check(file: &Path, model: Model, options: &Options, format: Format
         }
         _ => (
             Exit::Pass,
-            format!("PASS: {operations} operations on {keys} keys are linearizable"),
+            format!("PASS: {operations} operations on {keys} are linearizable"),
         ),
     };
     match format {

@@ -137,6 +137,7 @@ fn load_text(load: &firedrill_workload::LoadSpec) -> String {
                 text += ", in a consumer group per account";
             }
         }
+        Class::Put if load.users == 1 => text += ", 1 key",
         Class::Put => text += &format!(", {} keys", load.users),
         _ => match LoadKind::of(load.class) {
             Some(kind) => text += &format!(", {}", (kind.describe)(load)),
