@@ -9,5 +9,6 @@ steps:
     kill: { node: n2 }
     heal_after: 3s
 expect:
+  # 25 when the sessions end, and 25 when they log in again. See "Loss budgets" in docs/systems/ejabberd.md.
   slo: ["deliver.lost < 50"]
   recovery: ["deliver.time_to_recover < 10s"]

@@ -9,4 +9,5 @@ steps:
     stop: { node: n2 }
     heal_after: 5s
 expect:
+  # 25 when the sessions end, and 25 when they log in again. See "Loss budgets" in docs/systems/ejabberd.md.
   slo: ["deliver.lost < 50"]

@@ -9,6 +9,6 @@ steps:
     disconnect: { share: 0.5 }
     heal_after: 10s
 expect:
-  # About 750 messages go to absent users. ejabberd loses some of those that cross a disconnect or a login.
-  slo: ["deliver.lost < 100"]
+  # 25 when the sessions end, and 25 when they log in again. See "Loss budgets" in docs/systems/ejabberd.md.
+  slo: ["deliver.lost < 50"]
   recovery: ["deliver.sessions_back < 10s"]

@@ -8,4 +8,5 @@ steps:
   - at: 1s
     replace_node: { on: { node: n2 }, timeout: 2m }
 expect:
+  # 25 when the sessions end, and 25 when they log in again. See "Loss budgets" in docs/systems/ejabberd.md.
   slo: ["deliver.lost < 50"]

@@ -11,4 +11,5 @@ steps:
       gate: { health: { require: ["send.success >= 99%"], for: 2s, timeout: 20s } }
       timeout: 3m
 expect:
-  slo: ["deliver.lost < 50"]
+  # 50 for each of the three nodes. See "Loss budgets" in docs/systems/ejabberd.md.
+  slo: ["deliver.lost < 150"]

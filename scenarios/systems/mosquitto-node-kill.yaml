@@ -9,5 +9,6 @@ steps:
     kill: { node: n1 }
     heal_after: 3s
 expect:
-  slo: ["deliver.lost < 20"]
+  # 100 ms of 120 messages a second. See "Loss budgets" in docs/systems/mqtt.md.
+  slo: ["deliver.lost < 12"]
   recovery: ["deliver.sessions_back < 15s"]
