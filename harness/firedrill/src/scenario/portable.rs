@@ -146,14 +146,20 @@ impl LoadedScenario {
                 wanted.join(" or ")
             )));
         };
+        let mut not_carried_over = [&timeline.not_carried_over[..], &portable.not_carried_over].concat();
+        if !self.scenario.sweep.is_empty() {
+            not_carried_over
+                .push("the `sweep`, whose paths name the scenario's own system and steps; use --set".to_owned());
+        }
         let mut replay = json!({
             "version": file["version"],
             "description": portable.description,
             "seed": file["seed"],
+            "repeat": file["repeat"],
             "incident": file["incident"],
             "scope": {
                 "covered": [],
-                "not_carried_over": ([&timeline.not_carried_over[..], &portable.not_carried_over].concat()),
+                "not_carried_over": not_carried_over,
             },
             "system": timeline.system,
             "steps": timeline.steps,

@@ -145,6 +145,15 @@ fn set(file: &mut Value, path: &str, text: &str) -> Result<(), String> {
     let mut place = file;
     for segment in &segments {
         place = match (segment, place) {
+            // The system's own keys would override those of the preset.
+            (Segment::Key(key), Value::Object(system))
+                if key == "preset" && system.contains_key("kind") && !system.contains_key(key) =>
+            {
+                return Err(
+                    "this system is already defined, in the file or by --system; run each preset with its own --system"
+                        .to_owned(),
+                );
+            }
             (Segment::Key(key), map @ (Value::Object(_) | Value::Null)) => &mut map[key],
             (Segment::Index(index), Value::Array(list)) => {
                 let length = list.len();
@@ -201,6 +210,23 @@ mod tests {
     fn another_preset_keeps_nothing_of_the_first() {
         let other = file("system.preset: [nats]").combinations(&Grid::new()).unwrap();
         assert!(other[0].text.contains("nats-server") && !other[0].text.contains("ETCDCTL"));
+    }
+
+    #[test]
+    fn preset_cannot_replace_a_system_that_is_already_defined() {
+        let replayed = file("system.preset: [nats]").on_system("valkey").unwrap();
+        let error = replayed.combinations(&Grid::new()).unwrap_err().to_string();
+        assert!(error.contains("already defined"), "{error}");
+    }
+
+    #[test]
+    fn replay_keeps_repeat_and_says_that_it_drops_the_sweep() {
+        let portable =
+            "portable: { description: X., not_carried_over: [y], timelines: [{ steps: [{ at: 0s, kill: leader }] }] }";
+        let text = format!("{}\nrepeat: 3\n{portable}", file("system.nodes: [3, 5]").text);
+        let replay = read("x.yaml", &text).unwrap().on_system("nats").unwrap().scenario;
+        assert_eq!(replay.repeat, 3);
+        assert!(serde_json::json!(replay.scope).to_string().contains("`sweep`"));
     }
 
     #[test]
