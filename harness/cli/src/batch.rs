@@ -21,6 +21,8 @@ use crate::{
 };
 
 const SWEEP_PAGE: &str = "sweep.html";
+const SWEEP_TABLE: &str = "sweep.csv";
+pub(crate) const JUNIT: &str = "junit.xml";
 /// Number of directory names to try before giving up.
 const BATCHES_MAX: u32 = 10_000;
 
@@ -93,6 +95,21 @@ pub(crate) fn is_incomplete(dir: &Path) -> bool {
         .and_then(|it| serde_json::from_slice::<Value>(&it).ok());
     dir.join(crate::scheduler::JOURNAL).exists()
         && summary.is_none_or(|it| !it["stopped"].is_null() || it["excluded"].as_u64() > Some(0))
+}
+
+/// Removes what the batch in `dir` wrote when it last ended. Those files would call it complete even if it is killed now.
+pub(crate) fn remove_results(dir: &Path) {
+    for name in [
+        SUMMARY,
+        SWEEP_PAGE,
+        SWEEP_TABLE,
+        JUNIT,
+        catalogue::JSON_FILE,
+        catalogue::HTML_FILE,
+    ] {
+        // Each command writes only some of them.
+        let _ = fs::remove_file(dir.join(name));
+    }
 }
 
 pub(crate) fn is_non_empty(dir: &Path) -> bool {
@@ -244,7 +261,7 @@ impl Results<'_> {
         if !sweeps.is_empty() {
             let remark = self.threshold.as_ref().map(|it| it.text.as_str()).or(stopped);
             files.push((SWEEP_PAGE, report::sweep_html(&sweeps, remark).or_exit(Exit::Internal)?));
-            files.push(("sweep.csv", report::sweep_csv(&sweeps)));
+            files.push((SWEEP_TABLE, report::sweep_csv(&sweeps)));
         }
         for (path, text) in files
             .into_iter()

@@ -13,9 +13,11 @@ use firedrill_core::{
 use firedrill_report as report;
 
 use crate::{
+    batch,
     error::{Ended, FileError, fail},
     jepsen,
     output::{Format, github, note, out, out_json},
+    scheduler,
     spinner::spinner,
 };
 
@@ -68,6 +70,10 @@ fn check_runs(args: &Args) -> Exit {
                 continue;
             }
         };
+        // A single run is judged by itself, whatever became of its batch.
+        if !runs.contains(dir) {
+            exits.push(exit_for_batches(dir));
+        }
         for run in runs {
             match &analyze(&run) {
                 Ok(analysis) => {
@@ -106,6 +112,22 @@ pub(crate) fn analyze(run: &Path) -> Result<RunAnalysis, HistoryError> {
 pub(crate) fn exit_for_truncation(run: &Path, torn: Option<&str>) -> Exit {
     torn.map_or(Exit::Pass, |torn| {
         note(&format!("{}: the history is incomplete: {torn}", run.display()));
+        Exit::Inconclusive
+    })
+}
+
+/// Returns [`Exit::Inconclusive`], and says why, if a batch at, above or below `dir` has a run that did not complete.
+/// The histories alone cannot show a run that never started, or one that `--timeout` ended during its tear-down.
+pub(crate) fn exit_for_batches(dir: &Path) -> Exit {
+    let (absolute, mut below) = (dir.canonicalize().unwrap_or_default(), Found::default());
+    // `find_runs` reports the errors of this search.
+    let _ = collect(dir, DEPTH_MAX, &mut below);
+    let mut batches = below.batches.iter().map(PathBuf::as_path).chain(absolute.ancestors());
+    batches.find(|it| batch::is_incomplete(it)).map_or(Exit::Pass, |batch| {
+        let batch = batch.display();
+        note(&format!(
+            "inconclusive: not every run of the batch in {batch} has completed"
+        ));
         Exit::Inconclusive
     })
 }
@@ -150,35 +172,44 @@ pub(crate) enum FindRunsError {
 
 /// Returns the directories at or below `dir` that contain a history or a result, sorted by name.
 pub(crate) fn find_runs(dir: &Path) -> Result<Vec<PathBuf>, FindRunsError> {
-    let mut found = Vec::new();
+    let mut found = Found::default();
     collect(dir, DEPTH_MAX, &mut found).map_err(FileError::of("search", dir))?;
-    if found.is_empty() {
+    if found.runs.is_empty() {
         return Err(FindRunsError::NoRuns(dir.to_owned()));
     }
-    Ok(found)
+    Ok(found.runs)
 }
 
-fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> io::Result<()> {
+/// The directories that a search has found.
+#[derive(Default)]
+struct Found {
+    runs: Vec<PathBuf>,
+    batches: Vec<PathBuf>,
+}
+
+fn collect(dir: &Path, depth: usize, found: &mut Found) -> io::Result<()> {
     // A run that has lost its history must be reported, not skipped.
     if [FILE_NAME, OLD_FILE_NAME, "run.json"]
         .iter()
         .any(|name| dir.join(name).is_file())
     {
-        found.push(dir.to_owned());
+        found.runs.push(dir.to_owned());
         return Ok(());
+    } else if dir.join(scheduler::JOURNAL).is_file() {
+        found.batches.push(dir.to_owned());
     }
     let mut subdirs = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         // Symbolic links are not followed, because they could form a cycle.
-        if entry.file_type()?.is_dir() && !entry.path().join(crate::scheduler::DISCARDED).exists() {
+        if entry.file_type()?.is_dir() && !entry.path().join(scheduler::DISCARDED).exists() {
             subdirs.push(entry.path());
         }
     }
     subdirs.sort();
     for dir in subdirs {
         // Stopping quietly would let `check` pass with runs unread.
-        if depth == 0 || found.len() >= RUNS_MAX {
+        if depth == 0 || found.runs.len() >= RUNS_MAX {
             return Err(io::Error::other(format!(
                 "{} is beyond the limit of {DEPTH_MAX} levels and {RUNS_MAX} runs; name a subdirectory",
                 dir.display()

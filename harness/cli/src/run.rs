@@ -388,7 +388,11 @@ async fn run_batch(
     if args.find.is_some() {
         // Other first runs would lead the search past runs that it has already made.
         let names = String::from_iter(jobs.iter().map(|it| it.name.as_str()));
-        command += &format!(" --find {:016x}", xxhash_rust::xxh3::xxh3_64(names.as_bytes()));
+        let (hash, repeat) = (
+            xxhash_rust::xxh3::xxh3_64(names.as_bytes()),
+            args.repeat.unwrap_or(first.scenario.repeat),
+        );
+        command += &format!(" --repeat {repeat} --find {hash:016x}");
     }
     let mut scheduler = Scheduler::open(
         &args.scheduler,

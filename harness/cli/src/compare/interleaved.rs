@@ -118,9 +118,10 @@ async fn run(
             let Some(outcome) = scheduler.next().await else { break };
             note(&format!("{} ({})", batch::line(&outcome), scheduler.progress()));
             let side = &mut readings[usize::from(Path::new(&outcome.job.name).starts_with(SIDES[1]))];
-            match analyze(&outcome.dir) {
-                Ok(analysis) => add_run(side, analysis, first.name.to_string()),
-                Err(_) => {
+            // A run that `--timeout` ended has no result, even if its history is complete.
+            match outcome.result.as_ref().and_then(|_| analyze(&outcome.dir).ok()) {
+                Some(analysis) => add_run(side, analysis, first.name.to_string()),
+                None => {
                     side.violated += usize::from(outcome.exit == Exit::Violation);
                     side.add_run(None);
                 }

@@ -20,7 +20,7 @@ use firedrill_report::{comparison_table, outage_comparison_table};
 
 use crate::{
     catalogue,
-    check::{exit_for_truncation, find_runs},
+    check::{exit_for_batches, exit_for_truncation, find_runs},
     error::{Ended, OrExit as _, fail},
     output::{note, out, out_json},
     scheduler::{self, describe_settings},
@@ -299,14 +299,7 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
 /// system. A truncated history is left out, because it may end before its outage does; the exit code then says so.
 fn readings(dir: &Path) -> Ended<(Readings, Exit)> {
     let (readings, exit) = readings_of(find_runs(dir).or_exit(Exit::Usage)?.into_iter().map(|run| (run, None)))?;
-    if crate::batch::is_incomplete(dir) {
-        note(&format!(
-            "inconclusive: not every run of the batch in {} has completed",
-            dir.display()
-        ));
-        return Ok((readings, Exit::worst([exit, Exit::Inconclusive])));
-    }
-    Ok((readings, exit))
+    Ok((readings, Exit::worst([exit, exit_for_batches(dir)])))
 }
 
 /// Like [`readings`], for run directories that may each have another name for their scenario.

@@ -139,10 +139,13 @@ pub(crate) fn main(args: &Args) -> Ended {
         if let Some(exit) = stopped.filter(|exit| *exit == Exit::Usage) {
             return Err(exit);
         }
-        let (mut summary, mut remarks) = (Summary::new(&search.findings, &dir, stopped), batch.discarded_line());
+        let (mut summary, mut remarks) = (
+            Summary::new(&base, &search.findings, &dir, stopped),
+            batch.discarded_line(),
+        );
         // A run may have started early, or before a resumption that draws other schedules.
         if let Some((exit, run)) = search.runner.scheduler.failure_worse_than(summary.exit) {
-            summary = Summary::new(&search.findings, &dir, Some(exit));
+            summary = Summary::new(&base, &search.findings, &dir, Some(exit));
             remarks += &format!(
                 "\nThe exit code comes from another run of this search: {}\n",
                 run.display()
@@ -159,7 +162,7 @@ pub(crate) fn main(args: &Args) -> Ended {
             .junit(&search.findings, &text)
             .to_string()
             .or_exit(Exit::Internal)?;
-        let file = dir.join("junit.xml");
+        let file = dir.join(batch::JUNIT);
         fs::write(&file, junit).or_fail_to(format!("write {}", file.display()), Exit::Internal)?;
         Ok(summary.exit)
     })

@@ -59,6 +59,14 @@ pub(super) struct Schedule {
     pub(super) is_local: bool,
 }
 
+/// Returns the value of a setting. A number stays text, which keeps its spelling.
+fn value_of(text: &str) -> Value {
+    let parsed = text
+        .starts_with(['{', '[', '"', '\''])
+        .then(|| serde_saphyr::from_str(text).ok());
+    parsed.flatten().unwrap_or_else(|| json!(text))
+}
+
 /// A last fault during which the system must make progress.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct LastingFault {
@@ -174,14 +182,24 @@ impl Schedule {
     pub(super) fn with_settings(&self, mut choose: impl FnMut(usize) -> usize) -> Self {
         let mut changed = self.clone();
         for (path, values) in &self.grid {
-            let text = &values[choose(values.len())];
-            // A number stays text, which keeps its spelling.
-            let parsed = text
-                .starts_with(['{', '[', '"', '\''])
-                .then(|| serde_saphyr::from_str::<Value>(text).ok());
-            changed.document["sweep"][path] = json!([parsed.flatten().unwrap_or_else(|| json!(text))]);
+            changed.document["sweep"][path] = json!([value_of(&values[choose(values.len())])]);
         }
         changed
+    }
+
+    /// Returns each setting that can be drawn, as `PATH=VALUE`, and whether this schedule has it.
+    pub(super) fn settings(&self) -> impl Iterator<Item = (String, bool)> {
+        self.grid.iter().flat_map(|(path, values)| {
+            let own = &self.document["sweep"][path][0];
+            values
+                .iter()
+                .map(move |text| (format!("{path}={text}"), *own == value_of(text)))
+        })
+    }
+
+    /// Returns the checks to which the scenario limits its runs. The list is empty if all checks run.
+    pub(super) fn listed_checks(&self) -> Vec<String> {
+        serde_json::from_value(self.document["expect"]["checks"].clone()).unwrap_or_default()
     }
 
     /// Returns the name of its directory, which only equal schedules share.

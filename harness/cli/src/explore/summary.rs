@@ -10,6 +10,7 @@ use quick_junit::{NonSuccessKind, Report, TestCase, TestCaseStatus, TestSuite};
 use serde::Serialize;
 
 use super::{
+    schedule::Schedule,
     search::Findings,
     trial::{SCHEDULE, Trial},
 };
@@ -29,8 +30,10 @@ pub(super) struct Summary {
     /// The directories of these trials.
     without_verdict: Vec<PathBuf>,
     crashed_or_hung: Vec<PathBuf>,
-    /// The kinds of fault that could be drawn, and were in no schedule with a verdict.
-    untried: Vec<&'static str>,
+    /// The kinds of fault and the settings that could be drawn, and were in no schedule with a verdict.
+    untried: Vec<String>,
+    /// The scenario's `expect.checks`. Empty if all checks ran.
+    only_checks: Vec<String>,
     recovery: Option<Recovery>,
     pub(super) violations: Vec<Violation>,
 }
@@ -62,7 +65,7 @@ pub(super) struct Violation {
 
 impl Summary {
     /// `stopped` is why the search ended early.
-    pub(super) fn new(findings: &Findings, dir: &Path, stopped: Option<Exit>) -> Self {
+    pub(super) fn new(base: &Schedule, findings: &Findings, dir: &Path, stopped: Option<Exit>) -> Self {
         let trials = || findings.schedules.iter().map(|it| &it.1);
         let dirs = |wanted: fn(&&Trial) -> bool| Vec::from_iter(trials().filter(wanted).map(|it| dir.join(&it.dir)));
         let (without_verdict, crashed_or_hung) = (dirs(|it| it.no_verdict.is_some()), dirs(|it| it.crashed_or_hung));
@@ -83,12 +86,13 @@ impl Summary {
         } else {
             Exit::Inconclusive
         }));
-        let was_tried = |kind| {
-            findings
-                .schedules
-                .iter()
-                .any(|(schedule, trial)| trial.no_verdict.is_none() && schedule.kinds().contains(kind))
-        };
+        let mut untried = Vec::from_iter(findings.kinds.iter().map(ToString::to_string));
+        untried.extend(base.settings().map(|(setting, _)| setting));
+        for (schedule, _) in findings.schedules.iter().filter(|it| it.1.no_verdict.is_none()) {
+            let kinds = schedule.kinds();
+            let has_setting = |wanted: &str| schedule.settings().any(|(setting, is_own)| is_own && setting == wanted);
+            untried.retain(|it| !kinds.contains(it.as_str()) && !has_setting(it));
+        }
         let times = findings.by_recovery();
         let violations = findings.violations.iter().map(|it| Violation {
             check: it.failure.check.clone(),
@@ -115,12 +119,8 @@ impl Summary {
             failed,
             without_verdict,
             crashed_or_hung,
-            untried: findings
-                .kinds
-                .iter()
-                .copied()
-                .filter(|kind| !was_tried(*kind))
-                .collect(),
+            untried,
+            only_checks: base.listed_checks(),
             recovery: times.last().map(|(_, schedule, trial)| Recovery {
                 sorted_ms: times.iter().map(|it| it.0).collect(),
                 worst_faults: schedule.outline(),
@@ -144,6 +144,10 @@ impl Summary {
         );
         if !self.untried.is_empty() {
             text += &format!("In no schedule with a verdict yet: {}.\n", self.untried.join(", "));
+        }
+        if !self.only_checks.is_empty() {
+            let checks = self.only_checks.join(", ");
+            text += &format!("The scenario's `expect.checks` limited the search to: {checks}.\n");
         }
         if let Some(it) = &self.recovery {
             let [min, median, p90, max] =

@@ -177,6 +177,10 @@ async fn search(script: impl FnMut(&Schedule) -> Trial) -> Value {
 }
 
 async fn search_ahead(early: usize, script: impl FnMut(&Schedule) -> Trial) -> Value {
+    search_from(&base(""), early, script).await
+}
+
+async fn search_from(base: &Schedule, early: usize, script: impl FnMut(&Schedule) -> Trial) -> Value {
     let limits = &Limits {
         time: Some(HumanDuration::from_secs(22)),
         runs: None,
@@ -199,8 +203,23 @@ async fn search_ahead(early: usize, script: impl FnMut(&Schedule) -> Trial) -> V
         findings: Findings::default(),
         ahead: Default::default(),
     };
-    let stopped = search.explore(&base("")).await.err();
-    json!(Summary::new(&search.findings, "".as_ref(), stopped))
+    let stopped = search.explore(base).await.err();
+    json!(Summary::new(base, &search.findings, "".as_ref(), stopped))
+}
+
+#[tokio::test]
+async fn summary_names_the_settings_and_checks_that_were_left_out() {
+    let mut base = base("").with("expect", json!({ "checks": ["lost-acked"] }));
+    let grid = [("load[0].send.users".to_owned(), vec!["4".to_owned(), "6".to_owned()])];
+    base.add_settings(grid.into()).unwrap();
+    let script = |schedule: &Schedule| Trial {
+        no_verdict: schedule.outline().contains('6').then(String::new),
+        ..Trial::default()
+    };
+    let summary = search_from(&base, 0, script).await;
+    let untried = summary["untried"].to_string();
+    assert!(untried.contains("users=6") && !untried.contains("users=4"), "{untried}");
+    assert_eq!(summary["only_checks"], json!(["lost-acked"]));
 }
 
 #[tokio::test]

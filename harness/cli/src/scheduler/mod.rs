@@ -40,6 +40,7 @@ pub(crate) use self::{
     summary::{FILE_NAME as SUMMARY, RunEntry, Summary},
 };
 use crate::{
+    batch,
     error::{Ended, OrExit as _, fail},
     kubernetes,
     output::note,
@@ -475,8 +476,7 @@ impl<'a> Scheduler<'a> {
                 break;
             };
             let job = task.job.clone();
-            // An earlier summary would call the batch complete even if it is killed now.
-            let _ = fs::remove_file(self.root().join(SUMMARY));
+            batch::remove_results(self.root());
             let dir = self.journal.record(&job, State::Started, now_ms)?;
             if let Some(text) = &job.generated {
                 let written = fs::create_dir_all(Path::new(&job.path).with_file_name(""))

@@ -105,11 +105,14 @@ pub(super) fn merge_passes_only_with_every_shard() {
         2,
         &["does not ask for"],
     );
-    assert_output(
-        &bench.output(&["compare", "one", "runs/batch-2"]),
-        5,
-        &["not every run of the batch"],
-    );
+    std::fs::remove_dir_all(bench.path("runs/batch-1")).unwrap();
+    for incomplete in ["runs", "runs/batch-2", "runs/batch-2/small"] {
+        for command in [&["compare", "one"][..], &["check"]] {
+            let output = bench.output(&[command, &[incomplete]].concat());
+            assert_output(&output, 5, &["not every run of the batch"]);
+        }
+    }
+    assert_output(&bench.output(&["check", "runs/batch-2/small/heal_after=1s/7"]), 0, &[]);
     run(
         &bench,
         &[SWEEP, "--shard=1/2", "--out=two", "--resume"],
@@ -209,6 +212,36 @@ pub(super) fn compare_runs_both_sides_until_it_can_decide() {
         2,
         &["holds another batch"],
     );
+}
+
+pub(super) fn compare_does_not_pass_with_a_run_that_timed_out_in_its_tear_down() {
+    let bench = bench();
+    let sides = "--set=steps[0].heal_after=4s,1s";
+    let command = [
+        "compare",
+        "--run",
+        "scenario.yaml",
+        sides,
+        "--backend=sim",
+        "--out=out",
+        "--resume",
+    ];
+    assert_output(&bench.output(&command), 0, &["better"]);
+    // Such a run has a complete history, so only the journal knows of the timeout.
+    let journal = bench.read("out/batch.jsonl");
+    let counted = journal.lines().rfind(|it| it.contains("\"b/7\"")).unwrap();
+    let timed_out = counted.replace("\"counted\"", r#"{"abandoned":[5,"too long"]}"#);
+    bench.write("out/batch.jsonl", format!("{journal}{timed_out}\n"));
+    assert_output(&bench.output(&command), 5, &["not every run of B has a verdict"]);
+}
+
+pub(super) fn resumption_removes_the_earlier_results_before_its_first_run() {
+    let bench = bench();
+    run(&bench, &["--repeat=2", "--out=out"], 0, &[]);
+    let earlier = ["out/scorecard.json", "out/sweep.csv"];
+    earlier.iter().for_each(|file| drop(bench.write(file, "{}")));
+    run(&bench, &["--repeat=3", "--out=out", "--resume"], 0, &[]);
+    assert!(!earlier.iter().any(|file| bench.path(file).exists()));
 }
 
 pub(super) fn resume_keeps_a_timeout_and_the_failure_of_a_killed_run() {

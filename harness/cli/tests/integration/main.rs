@@ -58,6 +58,8 @@ fn untimed_tests() -> Vec<UntimedTest> {
         sweep_names_the_stage_and_has_the_same_histories_in_parallel,
         wrong_setting_is_refused_before_anything_starts,
         find_brackets_the_longest_outage_within_the_budget,
+        compare_does_not_pass_with_a_run_that_timed_out_in_its_tear_down,
+        resumption_removes_the_earlier_results_before_its_first_run,
         resume_keeps_a_timeout_and_the_failure_of_a_killed_run,
         resume_keeps_a_crash_at_the_start,
         resumed_search_keeps_a_violation_in_a_schedule_that_it_no_longer_draws,
