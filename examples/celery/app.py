@@ -15,8 +15,10 @@ app = Celery("app", broker=[f"amqp://{address}" for address in os.environ["BROKE
 app.conf.update(
     broker_transport_options={"confirm_publish": os.environ["CONFIRM_PUBLISH"] == "true"},
     task_acks_late=True,
+    task_default_queue_type=os.environ.get("QUEUE_TYPE", "classic"),
     task_publish_retry=False,
     worker_enable_remote_control=False,
+    worker_prefetch_multiplier=int(os.environ.get("PREFETCH_MULTIPLIER", 4)),
 )
 
 

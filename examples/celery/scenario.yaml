@@ -36,3 +36,12 @@ profiles:
   confirmed:
     description: The web service waits until the broker has confirmed each task.
     set: { system.env.CONFIRM_PUBLISH: "true" }
+  quorum:
+    description: One of three brokers is killed. The queue has a majority, so tasks should run again within 10 s.
+    set:
+      systems.broker.nodes: 3
+      system.env.CONFIRM_PUBLISH: "true"
+      system.env.QUEUE_TYPE: quorum
+      systems.workers.env.QUEUE_TYPE: quorum
+      steps: [{ at: 1s, system: broker, kill: { node: n1 }, heal_after: 30s }]
+      expect: { recovery: ["deliver.worst_gap < 10s"] }
