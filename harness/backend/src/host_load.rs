@@ -22,10 +22,13 @@ use nix::{
 };
 use procfs::{
     CpuPressure, Current as _, CurrentSI as _, KernelStats,
-    process::{Process, Stat},
+    process::{Process, Stat, Task},
 };
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// A thread is busy if it is runnable, and still is at each of this many further looks.
+const LOOKS: usize = 3;
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// The programs that run containers, as the kernel abbreviates their names.
 const CONTAINER_RUNTIMES: [&str; 4] = ["dockerd", "containerd", "containerd-shim", "conmon"];
 
@@ -54,7 +57,8 @@ impl HostWatch {
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let now = sampler.read(clock.now());
                 let mut sample = now.since(&before);
-                sample.other_threads = is_contended(&sample).then(|| sampler.other_threads());
+                let pause = || clock.block_until(clock.now().plus(LOOK_INTERVAL));
+                sample.other_threads = is_contended(&sample).then(|| busy_threads(sampler.others(), pause));
                 recorder.record(Event::Host(sample));
                 before = now;
             }
@@ -80,6 +84,25 @@ const fn ticks(stat: &Stat) -> u64 {
 /// Returns whether other programs were busy while the run waited. Only then are their threads worth reading.
 fn is_contended(sample: &HostSample) -> bool {
     sample.other_processors >= Some(f64::from(sample.processors) / 3.0) && sample.run_queue_ms >= Some(100.0)
+}
+
+/// Counts the threads of the processes `pids` that stay runnable while `pause` is called several times.
+///
+/// One look is not enough. A server such as etcd wakes many threads for each request, and they are asleep again at the next look.
+fn busy_threads(pids: impl Iterator<Item = u32>, mut pause: impl FnMut()) -> u32 {
+    let is_runnable = |task: &Task| task.stat().is_ok_and(|stat| stat.state == 'R');
+    let tasks = pids.filter_map(|pid| crate::procfs::process(pid)?.tasks().ok());
+    // A `Task` holds a file descriptor, so only the ids are kept.
+    let runnable = tasks.flatten().flatten().filter(is_runnable);
+    let mut busy = Vec::from_iter(runnable.map(|task| (task.pid, task.tid)));
+    for _ in 0..LOOKS {
+        pause();
+        busy.retain(|(pid, tid)| {
+            let task = Process::new(*pid).and_then(|process| process.task_from_tid(*tid));
+            task.is_ok_and(|task| is_runnable(&task))
+        });
+    }
+    busy.len().try_into().unwrap_or(u32::MAX)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,16 +195,15 @@ impl Sampler {
         counters
     }
 
-    fn other_ticks(&self) -> BTreeMap<i32, u64> {
+    /// Returns the pids of the other programs.
+    fn others(&self) -> impl Iterator<Item = u32> {
         let others = self.owners.iter().filter(|(_, owner)| **owner == Owner::Other);
-        let stats = others.filter_map(|((pid, _), _)| crate::procfs::stat(*pid));
-        stats.map(|stat| (stat.pid, ticks(&stat))).collect()
+        others.map(|((pid, _), _)| *pid)
     }
 
-    fn other_threads(&self) -> u32 {
-        let others = self.owners.iter().filter(|(_, owner)| **owner == Owner::Other);
-        let runnable = others.map(|((pid, _), _)| crate::procfs::thread_states(*pid).matches('R').count());
-        runnable.sum::<usize>().try_into().unwrap_or(u32::MAX)
+    fn other_ticks(&self) -> BTreeMap<i32, u64> {
+        let stats = self.others().filter_map(crate::procfs::stat);
+        stats.map(|stat| (stat.pid, ticks(&stat))).collect()
     }
 
     fn own_processes(&mut self) -> Vec<Process> {
@@ -323,6 +345,30 @@ mod tests {
         nix::sys::signal::kill(Pid::from_raw(child.trim().parse().unwrap()), nix::sys::signal::SIGKILL).unwrap();
         parent.kill().and_then(|()| parent.wait()).unwrap();
         assert!(is_noticed);
+    }
+
+    #[test]
+    fn thread_is_busy_only_if_it_stays_runnable() {
+        let mut spinners = [(); 2].map(|()| {
+            let mut shell = std::process::Command::new("sh");
+            let shell = shell.args(["-c", "echo; while :; do :; done"]);
+            let mut child = shell.stdout(std::process::Stdio::piped()).spawn().unwrap();
+            io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+            child
+        });
+        let pids = spinners.each_ref().map(std::process::Child::id);
+        let both = busy_threads(pids.into_iter(), || {});
+        let mut to_stop = Some(Pid::from_raw(pids[0].cast_signed()));
+        let one = busy_threads(pids.into_iter(), || {
+            if let Some(pid) = to_stop.take() {
+                nix::sys::signal::kill(pid, nix::sys::signal::SIGSTOP).unwrap();
+                nix::sys::wait::waitpid(pid, Some(nix::sys::wait::WaitPidFlag::WUNTRACED)).unwrap();
+            }
+        });
+        for child in &mut spinners {
+            child.kill().and_then(|()| child.wait()).unwrap();
+        }
+        assert_eq!([both, one], [2, 1]);
     }
 
     #[test]
