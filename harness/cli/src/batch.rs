@@ -16,7 +16,7 @@ use crate::{
     error::{Ended, FileError, OrExit as _, fail},
     github,
     output::{Format, note, out, out_json},
-    scheduler::{Job, Outcome, SUMMARY, Summary, describe_settings},
+    scheduler::{self, Job, Outcome, SUMMARY, Summary, describe_settings},
     threshold::Threshold,
 };
 
@@ -58,6 +58,11 @@ impl std::str::FromStr for Shard {
 }
 
 impl Shard {
+    /// Returns text such as `1/4`, or `None` if this shard is the whole batch.
+    pub(crate) fn name(self) -> Option<String> {
+        (self.of > 1).then(|| format!("{}/{}", self.number, self.of))
+    }
+
     /// Returns consecutive jobs. Taking every Nth could give each setting of a sweep its own machine.
     pub(crate) fn select<T>(self, all: &[T]) -> &[T] {
         &all[all.len() * (self.number - 1) / self.of..all.len() * self.number / self.of]
@@ -88,13 +93,39 @@ pub(crate) fn is_sweep(jobs: &[Job]) -> bool {
         .any(|it| it[0].scenario == it[1].scenario && it[0].settings != it[1].settings)
 }
 
-/// Returns whether `dir` holds a batch that was stopped or killed, or that has lost a run.
-pub(crate) fn is_incomplete(dir: &Path) -> bool {
-    let summary = fs::read(dir.join(SUMMARY))
-        .ok()
-        .and_then(|it| serde_json::from_slice::<Value>(&it).ok());
-    dir.join(crate::scheduler::JOURNAL).exists()
-        && summary.is_none_or(|it| !it["stopped"].is_null() || it["excluded"].as_u64() > Some(0))
+/// Returns [`Exit::Inconclusive`], and says why, if `dir` holds a batch that lacks a run. The histories alone cannot show
+/// a run that never started, one that `--timeout` ended during its tear-down, or one that was deleted.
+pub(crate) fn exit_if_incomplete(dir: &Path) -> Exit {
+    why_incomplete(dir).map_or(Exit::Pass, |why| {
+        note(&format!("inconclusive: {why}"));
+        Exit::Inconclusive
+    })
+}
+
+fn why_incomplete(dir: &Path) -> Option<String> {
+    if !dir.join(scheduler::JOURNAL).exists() {
+        return None;
+    }
+    let (shown, bytes) = (dir.display(), fs::read(dir.join(SUMMARY)).unwrap_or_default());
+    let summary = serde_json::from_slice::<Value>(&bytes).ok();
+    let Some(summary) = summary.filter(|it| it["stopped"].is_null() && it["excluded"].as_u64() <= Some(0)) else {
+        return Some(format!("not every run of the batch in {shown} has completed"));
+    };
+    if let Some(shard) = summary["shard"].as_str() {
+        return Some(format!(
+            "{shown} is only the shard {shard} of a batch; join the shards with --merge"
+        ));
+    }
+    match scheduler::counted_runs(dir) {
+        Ok(runs) => {
+            let missing = runs.into_iter().find(|run| !crate::check::is_run(run))?;
+            Some(format!(
+                "the run {} is missing from its batch; restore it",
+                missing.display()
+            ))
+        }
+        Err(_) => Some(format!("the {} in {shown} cannot be read", scheduler::JOURNAL)),
+    }
 }
 
 /// Removes what the batch in `dir` wrote when it last ended. Those files would call it complete even if it is killed now.

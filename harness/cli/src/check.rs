@@ -1,6 +1,7 @@
 //! `firedrill check`: analyzes the history of an earlier run again.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -62,8 +63,8 @@ fn check_runs(args: &Args) -> Exit {
     let mut exits = Vec::new();
     let mut documents = Vec::new();
     for dir in &args.dirs {
-        let runs = match find_runs(dir) {
-            Ok(runs) => runs,
+        let found = match find_runs(dir) {
+            Ok(found) => found,
             Err(problem) => {
                 note(&problem);
                 exits.push(Exit::Usage);
@@ -71,10 +72,10 @@ fn check_runs(args: &Args) -> Exit {
             }
         };
         // A single run is judged by itself, whatever became of its batch.
-        if !runs.contains(dir) {
-            exits.push(exit_for_batches(dir));
+        if found.runs != [dir.as_path()] {
+            exits.push(found.exit_for_batches());
         }
-        for run in runs {
+        for run in found.runs {
             match &analyze(&run) {
                 Ok(analysis) => {
                     exits.push(analysis.exit());
@@ -112,22 +113,6 @@ pub(crate) fn analyze(run: &Path) -> Result<RunAnalysis, HistoryError> {
 pub(crate) fn exit_for_truncation(run: &Path, torn: Option<&str>) -> Exit {
     torn.map_or(Exit::Pass, |torn| {
         note(&format!("{}: the history is incomplete: {torn}", run.display()));
-        Exit::Inconclusive
-    })
-}
-
-/// Returns [`Exit::Inconclusive`], and says why, if a batch at, above or below `dir` has a run that did not complete.
-/// The histories alone cannot show a run that never started, or one that `--timeout` ended during its tear-down.
-pub(crate) fn exit_for_batches(dir: &Path) -> Exit {
-    let (absolute, mut below) = (dir.canonicalize().unwrap_or_default(), Found::default());
-    // `find_runs` reports the errors of this search.
-    let _ = collect(dir, DEPTH_MAX, &mut below);
-    let mut batches = below.batches.iter().map(PathBuf::as_path).chain(absolute.ancestors());
-    batches.find(|it| batch::is_incomplete(it)).map_or(Exit::Pass, |batch| {
-        let batch = batch.display();
-        note(&format!(
-            "inconclusive: not every run of the batch in {batch} has completed"
-        ));
         Exit::Inconclusive
     })
 }
@@ -170,54 +155,89 @@ pub(crate) enum FindRunsError {
     NoRuns(PathBuf),
 }
 
-/// Returns the directories at or below `dir` that contain a history or a result, sorted by name.
-pub(crate) fn find_runs(dir: &Path) -> Result<Vec<PathBuf>, FindRunsError> {
-    let mut found = Found::default();
-    collect(dir, DEPTH_MAX, &mut found).map_err(FileError::of("search", dir))?;
+/// Returns the runs at or below `dir`, and the batches that they may belong to.
+pub(crate) fn find_runs(dir: &Path) -> Result<Found, FindRunsError> {
+    let (root, mut found) = (
+        dir.canonicalize().map_err(FileError::of("search", dir))?,
+        Found::default(),
+    );
+    collect(&root, dir, DEPTH_MAX, &mut found).map_err(FileError::of("search", dir))?;
     if found.runs.is_empty() {
         return Err(FindRunsError::NoRuns(dir.to_owned()));
     }
-    Ok(found.runs)
+    found.batches.extend(root.ancestors().map(Path::to_owned));
+    Ok(found)
 }
 
 /// The directories that a search has found.
-#[derive(Default)]
-struct Found {
-    runs: Vec<PathBuf>,
-    batches: Vec<PathBuf>,
+#[derive(Debug, Default)]
+pub(crate) struct Found {
+    /// The directories that contain a history or a result, sorted by name.
+    pub(crate) runs: Vec<PathBuf>,
+    /// The directories that may hold the batch of one of those runs.
+    batches: BTreeSet<PathBuf>,
 }
 
-fn collect(dir: &Path, depth: usize, found: &mut Found) -> io::Result<()> {
-    // A run that has lost its history must be reported, not skipped.
-    if [FILE_NAME, OLD_FILE_NAME, "run.json"]
+impl Found {
+    /// Returns [`Exit::Inconclusive`], and says why, if one of the batches lacks a run.
+    pub(crate) fn exit_for_batches(&self) -> Exit {
+        Exit::worst(self.batches.iter().map(|it| batch::exit_if_incomplete(it)))
+    }
+}
+
+/// Returns whether `dir` holds a run. A run that has lost its history counts, so that it is reported and not skipped.
+pub(crate) fn is_run(dir: &Path) -> bool {
+    [FILE_NAME, OLD_FILE_NAME, "run.json"]
         .iter()
         .any(|name| dir.join(name).is_file())
-    {
+}
+
+/// Searches `dir`, which is at or below the absolute path `root`. Fails instead of leaving a run out, because `check` would
+/// then pass with that run unread.
+fn collect(root: &Path, dir: &Path, depth: usize, found: &mut Found) -> io::Result<()> {
+    if is_run(dir) {
         found.runs.push(dir.to_owned());
-        return Ok(());
+        // `--out` may have named a directory inside an earlier run.
+        let is_nested = |it: &PathBuf| it.join(FILE_NAME).is_file() || it.join(scheduler::JOURNAL).is_file();
+        let mut nested = subdirectories(dir)?.into_iter().filter(is_nested);
+        return nested.try_for_each(|it| descend(root, &it, depth, found));
     } else if dir.join(scheduler::JOURNAL).is_file() {
-        found.batches.push(dir.to_owned());
+        found.batches.insert(dir.canonicalize()?);
     }
-    let mut subdirs = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        // Symbolic links are not followed, because they could form a cycle.
-        if entry.file_type()?.is_dir() && !entry.path().join(scheduler::DISCARDED).exists() {
-            subdirs.push(entry.path());
-        }
+    subdirectories(dir)?
+        .iter()
+        .try_for_each(|it| descend(root, it, depth, found))
+}
+
+/// Searches the subdirectory `dir`, if its parent was less than [`DEPTH_MAX`] levels deep.
+fn descend(root: &Path, dir: &Path, depth: usize, found: &mut Found) -> io::Result<()> {
+    let (shown, before) = (dir.display(), found.runs.len());
+    if dir.is_symlink() && dir.canonicalize()?.starts_with(root) {
+        // The search reaches the target of a link such as `latest` by its own name.
+        return Ok(());
+    } else if depth == 0 || before >= RUNS_MAX {
+        return Err(io::Error::other(format!(
+            "{shown} is beyond the limit of {DEPTH_MAX} levels and {RUNS_MAX} runs; name a subdirectory"
+        )));
     }
-    subdirs.sort();
-    for dir in subdirs {
-        // Stopping quietly would let `check` pass with runs unread.
-        if depth == 0 || found.runs.len() >= RUNS_MAX {
-            return Err(io::Error::other(format!(
-                "{} is beyond the limit of {DEPTH_MAX} levels and {RUNS_MAX} runs; name a subdirectory",
-                dir.display()
-            )));
-        }
-        collect(&dir, depth - 1, found)?;
+    collect(root, dir, depth - 1, found)?;
+    // Linked runs could count twice, or on both sides of a comparison.
+    if dir.is_symlink() && found.runs.len() > before {
+        return Err(io::Error::other(format!(
+            "{shown} is a symbolic link to other runs; copy those runs here, or remove the link"
+        )));
     }
     Ok(())
+}
+
+/// Returns the directories in `dir` and the links to directories, sorted by name and without the discarded runs.
+fn subdirectories(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(dir)?
+        .map(|it| Ok(it?.path()))
+        .collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|it| it.is_dir() && !it.join(scheduler::DISCARDED).exists());
+    paths.sort();
+    Ok(paths)
 }
 
 #[cfg(test)]
@@ -241,6 +261,22 @@ mod tests {
         assert!(error.contains("deep is beyond the limit"), "{error}");
     }
 
+    #[test]
+    fn search_misses_no_run_inside_a_run_or_behind_a_link() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        for dir in ["runs/a", "runs/a/longer", "elsewhere/b"] {
+            fs::create_dir_all(path(dir)).unwrap();
+            fs::write(path(dir).join(FILE_NAME), "").unwrap();
+        }
+        std::os::unix::fs::symlink("a", path("runs/latest")).unwrap();
+        let found = find_runs(&path("runs")).unwrap();
+        assert_eq!(found.runs, ["runs/a", "runs/a/longer"].map(path));
+        std::os::unix::fs::symlink("../elsewhere", path("runs/more")).unwrap();
+        let error = find_runs(&path("runs")).unwrap_err().to_string();
+        assert!(error.contains("more is a symbolic link"), "{error}");
+    }
+
     fn check(dirs: &[&Path], format: Format) -> Exit {
         check_runs(&Args {
             jepsen: jepsen::Options::default(),
@@ -259,7 +295,7 @@ mod tests {
         };
         run_in(&dir.path().join("a/1"), &good);
         run_in(&dir.path().join("a/2"), &stuck);
-        assert_eq!(find_runs(dir.path()).unwrap().len(), 2);
+        assert_eq!(find_runs(dir.path()).unwrap().runs.len(), 2);
         for format in [Format::Human, Format::Json, Format::Github] {
             assert_eq!(check(&[&dir.path().join("a/1")], format), Exit::Pass);
             assert_ne!(check(&[dir.path()], format), Exit::Pass);

@@ -32,7 +32,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn main(args: &Args) -> Ended {
-    let runs = check::find_runs(&args.dir).or_exit(Exit::Usage)?;
+    let runs = check::find_runs(&args.dir).or_exit(Exit::Usage)?.runs;
     runtime::try_block_on(async {
         let mut exits = Vec::new();
         for run in &runs {

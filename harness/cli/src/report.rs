@@ -31,7 +31,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn main(args: &Args) -> Ended {
-    let runs = check::find_runs(&args.dir).or_exit(Exit::Usage)?;
+    let runs = check::find_runs(&args.dir).or_exit(Exit::Usage)?.runs;
     if args.out.is_some() && runs.len() > 1 {
         let (dir, count) = (args.dir.display(), runs.len());
         let why = format!("{dir} contains {count} runs, but --out works with only one; name a single run");

@@ -439,6 +439,7 @@ async fn run_batch(
     let mut summary = scheduler.close().await;
     worked?;
     done.sort_by_key(|it| rank[&it.job.name]);
+    summary.shard = args.shard.and_then(batch::Shard::name);
     summary.runs = done.iter().map(RunEntry::of).collect();
     let results = Results {
         scorecard: catalogue.map(|it| it.write(&jobs, &done, &root)).transpose()?,

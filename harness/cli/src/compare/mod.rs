@@ -19,8 +19,8 @@ use firedrill_core::{
 use firedrill_report::{comparison_table, outage_comparison_table};
 
 use crate::{
-    catalogue,
-    check::{exit_for_batches, exit_for_truncation, find_runs},
+    batch, catalogue,
+    check::{exit_for_truncation, find_runs},
     error::{Ended, OrExit as _, fail},
     output::{note, out, out_json},
     scheduler::{self, describe_settings},
@@ -242,6 +242,16 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
         OutageChange::Unknown => Some(Exit::Inconclusive),
         OutageChange::Better | OutageChange::Same => None,
     }));
+    exits.extend(dirs.iter().map(|it| batch::exit_if_incomplete(it)));
+    // The worst run stands for a repeated outage, so a failure on both sides would hide a run without a verdict.
+    let is_open = |verdict| matches!(verdict, OutageVerdict::NotRun | OutageVerdict::Inconclusive);
+    if let Some(row) = b.rows.iter().find(|it| is_open(it.verdict)) {
+        note(&format!(
+            "inconclusive: not every run of {} in B has a verdict",
+            row.outage
+        ));
+        exits.push(Exit::Inconclusive);
+    }
     if outages.iter().all(|it| it.b.verdict == OutageVerdict::NotApplicable) {
         note("inconclusive: no outage applies to B");
         exits.push(Exit::Inconclusive);
@@ -298,8 +308,9 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
 /// Analyzes every run at or below `dir` again, so that a change in the analysis does not show up as a change in the
 /// system. A truncated history is left out, because it may end before its outage does; the exit code then says so.
 fn readings(dir: &Path) -> Ended<(Readings, Exit)> {
-    let (readings, exit) = readings_of(find_runs(dir).or_exit(Exit::Usage)?.into_iter().map(|run| (run, None)))?;
-    Ok((readings, Exit::worst([exit, exit_for_batches(dir)])))
+    let found = find_runs(dir).or_exit(Exit::Usage)?;
+    let (readings, exit) = readings_of(found.runs.iter().map(|run| (run.clone(), None)))?;
+    Ok((readings, Exit::worst([exit, found.exit_for_batches()])))
 }
 
 /// Like [`readings`], for run directories that may each have another name for their scenario.

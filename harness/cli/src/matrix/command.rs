@@ -121,7 +121,8 @@ pub(crate) fn main(args: &Args) -> Ended {
             args.resume,
         )?;
         let done = run(args, &mut scheduler, jobs).await;
-        let summary = scheduler.close().await;
+        let mut summary = scheduler.close().await;
+        summary.shard = args.shard.and_then(batch::Shard::name);
         conclude(args, chosen, &done?, &summary)
     })
 }

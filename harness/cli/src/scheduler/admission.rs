@@ -13,14 +13,20 @@ pub(super) const JOBS_MAX: usize = 64;
 const BUSY_MAX: f64 = 0.8;
 /// The share that the neighbours of a run may use on average. From 0.65, the analysis of that run sees an overloaded host.
 const NEIGHBOURS_MAX: f64 = 0.53;
+/// The share of a run's cost that rises with its load. For example, etcd at 400 operations a second costs 1.5 times as much as at 150.
+const LOAD_SHARE: f64 = 0.5;
 /// The share of the memory that `auto` leaves available.
 const MEMORY_MIN: f64 = 0.2;
 /// How long `auto` watches a new run before it starts another.
 const WATCH_MS: u64 = 2000;
 /// The cost of a run is its average over this time.
 const COST_WINDOW_MS: u64 = 60_000;
-/// After this many undisturbed runs, a limit that was lowered rises by one.
-const CALM_RUNS: usize = 3;
+/// After this many undisturbed runs, a limit that was lowered rises by one. The number doubles each time that the limit is lowered
+/// again, up to three times.
+const CALM_RUNS: usize = 4;
+/// The most undisturbed runs that can make up for disturbed ones, so that the limit follows a host that has become busy.
+/// With six or more runs at a time, every disturbed run therefore lowers the limit.
+const CREDIT_MAX: usize = 4;
 
 /// The value of `--jobs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +82,12 @@ pub(super) struct Admission {
     pub(super) most: usize,
     /// What the disturbed runs have left of that.
     limit: usize,
-    calm_runs: usize,
+    /// The undisturbed runs that no disturbed run has used up. See [`Self::on_disturbed`].
+    credit: usize,
+    /// How many more undisturbed runs raise the limit.
+    calm_runs_left: usize,
+    /// How often the limit has been lowered.
+    lowered: u32,
     /// The number of processors, if runs are admitted by their cost.
     processors: Option<f64>,
     samples: VecDeque<Sample>,
@@ -95,7 +106,9 @@ impl Admission {
         Self {
             most,
             limit: most,
-            calm_runs: 0,
+            credit: 1,
+            calm_runs_left: CALM_RUNS,
+            lowered: 0,
             processors,
             samples: VecDeque::new(),
             last_start_ms: 0,
@@ -118,7 +131,7 @@ impl Admission {
         let has_room = |processors: f64| {
             now_ms >= self.last_start_ms + WATCH_MS
                 && self.forecast(running).is_some_and(|(busy, cost)| {
-                    let busy = busy + cost * surges;
+                    let busy = busy + cost * LOAD_SHARE * surges;
                     busy <= processors * NEIGHBOURS_MAX && busy + cost <= processors * BUSY_MAX
                 })
         };
@@ -144,16 +157,36 @@ impl Admission {
     }
 
     /// Takes note of a run that was disturbed as one of `together`.
+    ///
+    /// N runs at a time finish more work than N - 1 do, as long as fewer than one run in N is repeated. So the limit stays if
+    /// N - 1 undisturbed runs make up for this one. For example, two at a time are worthwhile until every second run is repeated.
     pub(super) fn on_disturbed(&mut self, together: usize) {
-        (self.limit, self.calm_runs) = (self.limit.min(together - 1), 0);
-    }
-
-    pub(super) fn on_undisturbed(&mut self) {
-        self.calm_runs += 1;
-        if self.calm_runs.is_multiple_of(CALM_RUNS) {
-            self.limit = self.most.min(self.limit + 1);
+        if together > self.limit {
+            // The run started before the limit was lowered, so it says nothing about the present limit.
+            return;
+        }
+        if let Some(left) = self.credit.checked_sub(together - 1) {
+            self.credit = left;
+        } else {
+            self.calm_runs_left = CALM_RUNS << self.lowered.min(3);
+            (self.limit, self.credit, self.lowered) = (together - 1, 1, self.lowered + 1);
         }
     }
+
+    pub(super) fn on_undisturbed(&mut self, together: usize) {
+        self.credit = CREDIT_MAX.min(self.credit + usize::from(together > 1));
+        self.calm_runs_left -= 1;
+        if self.calm_runs_left == 0 {
+            (self.limit, self.calm_runs_left) = (self.most.min(self.limit + 1), CALM_RUNS);
+        }
+    }
+}
+
+/// Returns which of the `queued` surges to start next. While a run with a surge is going on, a run without one goes first,
+/// because there is seldom room for two surges.
+pub(super) fn next_to_start(mut queued: impl Iterator<Item = f64>, running_surges: f64) -> usize {
+    let calm = queued.position(|surge| surge <= 0.0);
+    calm.filter(|_| running_surges > 0.0).unwrap_or(0)
 }
 
 /// Returns whether a busy host may have changed the result of a run that may be replaced.
@@ -212,7 +245,16 @@ steps: [{{ at: 1s, load: {{ factor: {factor} }}, heal_after: 1s }}]"
         };
         let ramp = "{ ramp: { from: 50/s, to: 100/s, over: 9s } }";
         let surges = [surge("50/s", 1), surge(ramp, 2), surge("50/s", 17)];
-        assert_eq!(surges.map(|surge| admitted(true, surge, |_| 0.15)), [8, 5, 1]);
+        assert_eq!(surges.map(|surge| admitted(true, surge, |_| 0.15)), [8, 6, 1]);
+    }
+
+    #[test]
+    fn calm_run_goes_first_only_beside_a_surge() {
+        let next = |queued: [f64; 2], running| next_to_start(queued.into_iter(), running);
+        assert_eq!(
+            [next([2.0, 0.0], 2.0), next([2.0, 0.0], 0.0), next([2.0, 2.0], 2.0)],
+            [1, 0, 0]
+        );
     }
 
     #[test]
@@ -220,8 +262,40 @@ steps: [{{ at: 1s, load: {{ factor: {factor} }}, heal_after: 1s }}]"
         let mut admission = Admission::new(Jobs::AtMost(4), 2, false);
         admission.on_disturbed(4);
         assert_eq!([2, 3].map(|running| admission.admit(0, running, 0.0)), [true, false]);
-        (0..9).for_each(|_| admission.on_undisturbed());
+        (0..9).for_each(|_| admission.on_undisturbed(3));
         assert_eq!([3, 4].map(|running| admission.admit(0, running, 0.0)), [true, false]);
+    }
+
+    #[test]
+    fn limit_stays_while_the_repetitions_cost_less_than_they_gain() {
+        // Returns the lowest limit if one run in `period` is disturbed.
+        let lowest = |jobs: usize, period: usize| {
+            let mut admission = Admission::new(Jobs::AtMost(jobs), 2, false);
+            let limits = (1..=60).map(|run| {
+                match run % period == 0 && admission.limit == jobs {
+                    true => admission.on_disturbed(jobs),
+                    false => admission.on_undisturbed(admission.limit),
+                }
+                admission.limit
+            });
+            limits.min().unwrap()
+        };
+        assert_eq!([lowest(2, 2), lowest(2, 1)], [2, 1]);
+        assert_eq!([lowest(3, 3), lowest(3, 2)], [3, 2]);
+    }
+
+    #[test]
+    fn limit_that_fails_again_is_tried_less_often() {
+        let mut admission = Admission::new(Jobs::AtMost(8), 2, false);
+        let waits = [(); 3].map(|()| {
+            admission.on_disturbed(8);
+            let raises = |_: &usize| {
+                admission.on_undisturbed(7);
+                admission.limit == 8
+            };
+            (1..100).find(raises)
+        });
+        assert_eq!(waits, [4, 8, 16].map(Some));
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl Journal {
         if is_new {
             writeln!(file, "{header}").or_fail_to(&action, Exit::Internal)?;
         }
-        let (records, length) = read(root, &header)?;
+        let (records, length) = read(root, Some(&header))?;
         file.set_len(length).or_fail_to(&action, Exit::Internal)?;
         let mut journal = Self {
             root: root.to_owned(),
@@ -209,7 +209,7 @@ impl Journal {
 
     /// Copies the runs of the batch in `shard`. Each must be among `jobs` and new, so that no failure is left out.
     pub(super) fn merge(&mut self, shard: &Path, jobs: &[Job]) -> Ended<()> {
-        let (records, _) = read(shard, &self.header)?;
+        let (records, _) = read(shard, Some(&self.header))?;
         for record in &records {
             if let State::Discarded(why) = &record.state {
                 self.discarded
@@ -242,14 +242,23 @@ pub(super) fn prevent_resumption(run: &Path) -> Option<File> {
     root.try_lock_shared().ok().map(|()| root)
 }
 
-/// Returns the records in `root`, and the length of the file without a last line that a crash has torn.
-fn read(root: &Path, header: &str) -> Ended<(Vec<Record>, u64)> {
+/// Returns the directories of the runs that count for the batch in `root`.
+pub(crate) fn counted_runs(root: &Path) -> Ended<Vec<PathBuf>> {
+    let records = read(root, None)?.0.into_iter();
+    let latest = BTreeMap::from_iter(records.map(|it| (it.job.clone(), it))).into_values();
+    let counted = latest.filter(|it| it.state == State::Counted);
+    Ok(counted.map(|it| root.join(it.dir())).collect())
+}
+
+/// Returns the records in `root`, and the length of the file without a last line that a crash has torn. Fails if the batch has
+/// another `header` than the one given.
+fn read(root: &Path, header: Option<&str>) -> Ended<(Vec<Record>, u64)> {
     let path = root.join(FILE_NAME);
     let mut bytes = fs::read(&path).or_fail_to(format!("read {}", path.display()), Exit::Usage)?;
     bytes.truncate(bytes.iter().rposition(|it| *it == b'\n').map_or(0, |last| last + 1));
     let text = String::from_utf8_lossy(&bytes);
     let found = text.lines().next().unwrap_or_default();
-    if found != header {
+    if let Some(header) = header.filter(|it| *it != found) {
         let root = root.display();
         return fail(
             Exit::Usage,

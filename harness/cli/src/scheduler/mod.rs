@@ -28,7 +28,7 @@ use futures_util::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnorde
 use tokio::sync::watch;
 
 use self::{
-    admission::{Admission, JOBS_MAX, Jobs, Usage, may_be_disturbed},
+    admission::{Admission, JOBS_MAX, Jobs, Usage, may_be_disturbed, next_to_start},
     connection::{JobError, Ran, Stop},
     journal::{Journal, State},
     pods::Pods,
@@ -36,7 +36,7 @@ use self::{
 pub(crate) use self::{
     connection::{Connection, Display, Order, RunOptions},
     job::{Job, Outcome, describe_settings},
-    journal::{DISCARDED, FILE_NAME as JOURNAL},
+    journal::{DISCARDED, FILE_NAME as JOURNAL, counted_runs},
     summary::{FILE_NAME as SUMMARY, RunEntry, Summary},
 };
 use crate::{
@@ -50,6 +50,8 @@ use crate::{
 
 /// How often the scheduler looks at the host and at the time limits.
 const TICK: Duration = Duration::from_millis(250);
+/// The largest [`Job::surge`] that usually leaves room for a neighbour: a load that becomes four times as high.
+const SMALL_SURGE_MAX: f64 = 3.0;
 /// How often a job is repeated because its pod was lost.
 const LOSSES_MAX: u32 = 2;
 
@@ -257,13 +259,17 @@ impl<'a> Scheduler<'a> {
         Ok(())
     }
 
-    /// Orders the queue so that parallel runs end at about the same time: the longest first, and surges, which leave little room, last.
+    /// Orders the queue so that parallel runs end at about the same time: the longest first. Runs with a small surge come before
+    /// the others, so that they find calm neighbours. Runs with a large surge leave no room, and come last.
     ///
     /// In real time, the settings of a sweep keep their turns, so that a drift of the host affects all alike.
     pub(crate) fn put_longest_first(&mut self, is_sweep: bool) {
         let is_virtual = self.is_virtual;
         if self.options.is_parallel() && (is_virtual || !is_sweep) {
-            let place = |it: &Task| (it.job.surge > 0.0 && !is_virtual, Reverse(it.job.steps_ms));
+            let place = |it: &Task| {
+                let surge = if is_virtual { 0.0 } else { it.job.surge };
+                (surge > SMALL_SURGE_MAX, surge <= 0.0, Reverse(it.job.steps_ms))
+            };
             self.queue.make_contiguous().sort_by_key(place);
         }
     }
@@ -341,6 +347,7 @@ impl<'a> Scheduler<'a> {
         let summary = Summary {
             root: self.root().to_owned(),
             stopped: self.stopped.clone().filter(|it| it.0 != Exit::Pass),
+            shard: None,
             runs: std::mem::take(&mut self.returned),
             discarded: self.journal.discarded.clone(),
         };
@@ -469,10 +476,15 @@ impl<'a> Scheduler<'a> {
         while self.stopped.is_none() && !self.queue.is_empty() {
             let executor = self.executor().await?;
             let (running, now_ms) = (self.running.len(), self.elapsed_ms());
-            let mut tasks = self.running.values().map(|it| &it.task).chain(self.queue.front());
+            let running_surges = self.running.values().map(|it| it.task.job.surge).sum();
+            let next = match self.options.jobs == Some(Jobs::Auto) && !self.is_virtual {
+                true => next_to_start(self.queue.iter().map(|it| it.job.surge), running_surges),
+                false => 0,
+            };
+            let mut tasks = self.running.values().map(|it| &it.task).chain(self.queue.get(next));
             let surges = tasks.clone().map(|it| it.job.surge).sum();
             let may_start = tasks.all(|it| running < it.limit) && self.admission.admit(now_ms, running, surges);
-            let Some(task) = may_start.then(|| self.queue.pop_front()).flatten() else {
+            let Some(task) = may_start.then(|| self.queue.remove(next)).flatten() else {
                 break;
             };
             let job = task.job.clone();
@@ -516,6 +528,8 @@ impl<'a> Scheduler<'a> {
 
     /// Counts an attempt, or discards it and queues its job again.
     fn on_ended(&mut self, name: &str, ran: Ran, is_wanted: &dyn Fn(&Outcome) -> bool) -> Ended<()> {
+        // The time limit may have passed since the last tick.
+        self.end_late_runs(self.elapsed_ms())?;
         let Some(Running {
             mut task,
             dir,
@@ -564,11 +578,12 @@ impl<'a> Scheduler<'a> {
         }
         if !self.is_virtual && together > 1 && may_be_disturbed(&outcome) {
             self.admission.on_disturbed(together);
-            // A first repetition fits in with the others. The second runs alone, so it waits until they are done.
             let is_first = task.limit == usize::MAX;
             task.limit = if is_first { together - 1 } else { 1 };
+            // A repetition that must run alone goes last. Otherwise the host would be half idle while the others end.
+            let is_next = task.limit > 1 || is_awaited(&outcome);
             let why = format!("{together} runs at a time may have disturbed it");
-            return self.repeat(task, why, is_first || is_awaited(&outcome));
+            return self.repeat(task, why, is_next);
         }
         let blames_host = outcome.exit == Exit::Inconclusive
             && outcome.may_be_replaced()
@@ -590,7 +605,7 @@ impl<'a> Scheduler<'a> {
                 format!("{name} could not clean up: {}", outcome.reasons.join("; ")),
             );
         }
-        self.admission.on_undisturbed();
+        self.admission.on_undisturbed(together);
         self.took_ms.push(self.elapsed_ms() - started_ms);
         self.finished.push_back(outcome);
         Ok(())

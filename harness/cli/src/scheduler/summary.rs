@@ -47,6 +47,8 @@ pub(crate) struct Summary {
     pub(crate) root: PathBuf,
     /// The exit code and the reason, if the batch ended early.
     pub(crate) stopped: Option<(Exit, String)>,
+    /// Which part of a larger batch this is, such as `1/4`.
+    pub(crate) shard: Option<String>,
     pub(crate) runs: Vec<RunEntry>,
     /// The directory of each attempt that does not count, and the reason.
     pub(crate) discarded: BTreeMap<String, String>,
@@ -72,6 +74,7 @@ impl Summary {
             "schema": SCHEMA,
             "exit_code": exit.code(),
             "stopped": self.stopped.as_ref().map(|it| &it.1),
+            "shard": self.shard,
             "runs": self.runs,
             "excluded": self.runs.iter().filter(|it| !it.is_complete).count(),
             "discarded": self.discarded,

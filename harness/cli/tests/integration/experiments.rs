@@ -90,6 +90,14 @@ pub(super) fn find_brackets_the_longest_outage_within_the_budget() {
         (3500..6000).contains(&millis("passes")) && (4000..=6500).contains(&millis("fails")),
         "{found}"
     );
+    // With more runs of a value, the search could take another way than the one on record.
+    let more = [
+        "--find=steps[0].heal_after=1s..17s",
+        "--out=out",
+        "--resume",
+        "--repeat=5",
+    ];
+    run(&bench, &more, 2, &["--repeat"]);
 }
 
 pub(super) fn merge_passes_only_with_every_shard() {
@@ -105,6 +113,10 @@ pub(super) fn merge_passes_only_with_every_shard() {
         2,
         &["does not ask for"],
     );
+    assert_output(&bench.output(&["check", "one"]), 5, &["only the shard 1/2"]);
+    // Without its failed run, the merged batch must not pass.
+    std::fs::remove_dir_all(bench.path("runs/batch-1/small/heal_after=7s")).unwrap();
+    assert_output(&bench.output(&["check", "runs/batch-1"]), 5, &["7s/7 is missing"]);
     std::fs::remove_dir_all(bench.path("runs/batch-1")).unwrap();
     for incomplete in ["runs", "runs/batch-2", "runs/batch-2/small"] {
         for command in [&["compare", "one"][..], &["check"]] {
@@ -136,6 +148,7 @@ pub(super) fn matrix_passes_only_with_every_shard() {
     matrix(&["--shard=1/2", "--out=one"], 0, "1 cell:");
     matrix(&["--shard=2/2", "--out=two"], 0, "1 cell:");
     matrix(&["--merge", "one", "two", "--out=all"], 0, "2 cells:");
+    assert_eq!(bench.json("one/summary.json")["shard"], "1/2");
     assert_eq!(
         bench.json("all/summary.json")["cells"].as_array().map(Vec::len),
         Some(2)
@@ -238,7 +251,12 @@ pub(super) fn compare_does_not_pass_with_a_run_that_timed_out_in_its_tear_down()
 pub(super) fn resumption_removes_the_earlier_results_before_its_first_run() {
     let bench = bench();
     run(&bench, &["--repeat=2", "--out=out"], 0, &[]);
-    let earlier = ["out/scorecard.json", "out/sweep.csv"];
+    let earlier = [
+        "out/scorecard.json",
+        "out/scorecard.html",
+        "out/sweep.csv",
+        "out/sweep.html",
+    ];
     earlier.iter().for_each(|file| drop(bench.write(file, "{}")));
     run(&bench, &["--repeat=3", "--out=out", "--resume"], 0, &[]);
     assert!(!earlier.iter().any(|file| bench.path(file).exists()));

@@ -205,6 +205,22 @@ load: [{ send: { users: 4 }, rate: 20/s }]";
     bench.write("a/scorecard.json", card.to_string().replace("\"fail\"", "\"pass\""));
     assert_output(&bench.output(&["compare", "a", "b/scorecard.json"]), 6, &["worse"]);
     assert_output(&bench.output(&["compare", "b", "a"]), 5, &["unknown"]);
+    // An outage that fails on both sides is no regression, but that says nothing about a run which is missing.
+    let mut failed = card.clone();
+    failed["rows"] = serde_json::json!([card["rows"][0]]);
+    bench.write("a/scorecard.json", failed.to_string());
+    assert_output(&bench.output(&["compare", "a", "a"]), 0, &["same"]);
+    bench.write("b/scorecard.json", failed.to_string());
+    assert_output(
+        &bench.output(&["compare", "a", "b"]),
+        5,
+        &["not every run of the batch"],
+    );
+    let mut open = card["rows"][0].clone();
+    open["verdict"] = "inconclusive".into();
+    failed["rows"] = serde_json::json!([card["rows"][0], open]);
+    bench.write("c/scorecard.json", failed.to_string());
+    assert_output(&bench.output(&["compare", "a", "c"]), 5, &["in B has a verdict"]);
     bench.write("ours.yaml", system.replace("shards", "shard"));
     assert_output(&bench.output(&run), 3, &["ours.yaml:1:"]);
     assert_output(&bench.output(&["run", "outages"]), 2, &["--system"]);
