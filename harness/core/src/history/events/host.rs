@@ -15,7 +15,7 @@ pub struct HostSample {
     pub processors: u32,
     /// How many of them other programs used, on average.
     pub other_processors: Option<f64>,
-    /// How many threads of other programs were runnable at its end. Counted only while the run competes with them.
+    /// How many threads of other programs stayed runnable for 60 ms at its end. Counted only while the run competes with them.
     pub other_threads: Option<u32>,
     /// The share of the interval, 0 to 1, in which some task waited for a processor (`some` in /proc/pressure/cpu).
     pub cpu_pressure: Option<f64>,
