@@ -70,6 +70,8 @@ system:
         until ejabberdctl status >/dev/null 2>&1; do sleep 0.2; done
         ejabberdctl --no-timeout join_cluster "$member"
         ejabberdctl list_cluster | grep -w "$member"
+        # The node has cached "no such user" for each user who tried to log in before the join.
+        ejabberdctl clear_cache
     remove_member: [ejabberdctl, --no-timeout, leave_cluster, "ejabberd@{target.name}"]
   ready: { tcp: client }
   start_timeout: 3m
