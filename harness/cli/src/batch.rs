@@ -93,39 +93,69 @@ pub(crate) fn is_sweep(jobs: &[Job]) -> bool {
         .any(|it| it[0].scenario == it[1].scenario && it[0].settings != it[1].settings)
 }
 
+/// Returns whether `dir` has the journal or the summary of a batch.
+pub(crate) fn is_batch(dir: &Path) -> bool {
+    dir.join(scheduler::JOURNAL).exists() || read_summary(dir).is_some()
+}
+
+fn read_summary(dir: &Path) -> Option<Value> {
+    let summary: Value = serde_json::from_slice(&fs::read(dir.join(SUMMARY)).ok()?).ok()?;
+    (summary["schema"] == scheduler::SUMMARY_SCHEMA).then_some(summary)
+}
+
 /// Returns [`Exit::Inconclusive`], and says why, if `dir` holds a batch that lacks a run. The histories alone cannot show
 /// a run that never started, one that `--timeout` ended during its tear-down, or one that was deleted.
 pub(crate) fn exit_if_incomplete(dir: &Path) -> Exit {
-    why_incomplete(dir).map_or(Exit::Pass, |why| {
+    inconclusive_if(dir, || why_unfinished(dir).or_else(|| why_run_is_missing(dir)))
+}
+
+/// Like [`exit_if_incomplete`], but accepts a batch whose runs have been deleted since it finished.
+pub(crate) fn exit_if_unfinished(dir: &Path) -> Exit {
+    inconclusive_if(dir, || why_unfinished(dir))
+}
+
+fn inconclusive_if(dir: &Path, why: impl FnOnce() -> Option<String>) -> Exit {
+    is_batch(dir).then(why).flatten().map_or(Exit::Pass, |why| {
         note(&format!("inconclusive: {why}"));
         Exit::Inconclusive
     })
 }
 
-fn why_incomplete(dir: &Path) -> Option<String> {
-    if !dir.join(scheduler::JOURNAL).exists() {
-        return None;
-    }
-    let (shown, bytes) = (dir.display(), fs::read(dir.join(SUMMARY)).unwrap_or_default());
-    let summary = serde_json::from_slice::<Value>(&bytes).ok();
-    let Some(summary) = summary.filter(|it| it["stopped"].is_null() && it["excluded"].as_u64() <= Some(0)) else {
+fn why_unfinished(dir: &Path) -> Option<String> {
+    let is_finished = |it: &Value| it["stopped"].is_null() && it["excluded"].as_u64() <= Some(0);
+    let shown = dir.display();
+    let Some(summary) = read_summary(dir).filter(is_finished) else {
         return Some(format!("not every run of the batch in {shown} has completed"));
     };
-    if let Some(shard) = summary["shard"].as_str() {
+    let shard = summary["shard"].as_str()?;
+    Some(format!(
+        "{shown} is only the shard {shard} of a batch; join the shards with --merge, and name only the result"
+    ))
+}
+
+fn why_run_is_missing(dir: &Path) -> Option<String> {
+    if !dir.join(scheduler::JOURNAL).is_file() {
+        let shown = dir.display();
         return Some(format!(
-            "{shown} is only the shard {shard} of a batch; join the shards with --merge"
+            "the batch in {shown} has no {}; restore it",
+            scheduler::JOURNAL
         ));
     }
-    match scheduler::counted_runs(dir) {
-        Ok(runs) => {
-            let missing = runs.into_iter().find(|run| !crate::check::is_run(run))?;
-            Some(format!(
-                "the run {} is missing from its batch; restore it",
-                missing.display()
-            ))
-        }
-        Err(_) => Some(format!("the {} in {shown} cannot be read", scheduler::JOURNAL)),
-    }
+    let Ok(runs) = scheduler::counted_runs(dir) else {
+        return Some(format!(
+            "the {} in {} cannot be read",
+            scheduler::JOURNAL,
+            dir.display()
+        ));
+    };
+    // The search for runs passes over links and discarded directories.
+    let is_skipped = |it: &Path| it.is_symlink() || it.join(scheduler::DISCARDED).exists();
+    let is_missing =
+        |run: &PathBuf| !crate::check::is_run(run) || run.ancestors().take_while(|it| *it != dir).any(is_skipped);
+    Some(format!(
+        "the run {} is missing from its batch; restore it",
+        runs.into_iter().find(is_missing)?.display()
+    ))
 }
 
 /// Removes what the batch in `dir` wrote when it last ended. Those files would call it complete even if it is killed now.

@@ -165,7 +165,8 @@ pub(crate) fn find_runs(dir: &Path) -> Result<Found, FindRunsError> {
     if found.runs.is_empty() {
         return Err(FindRunsError::NoRuns(dir.to_owned()));
     }
-    found.batches.extend(root.ancestors().map(Path::to_owned));
+    let enclosing = root.ancestors().find(|it| batch::is_batch(it));
+    found.batches.extend(enclosing.map(Path::to_owned));
     Ok(found)
 }
 
@@ -174,7 +175,7 @@ pub(crate) fn find_runs(dir: &Path) -> Result<Found, FindRunsError> {
 pub(crate) struct Found {
     /// The directories that contain a history or a result, sorted by name.
     pub(crate) runs: Vec<PathBuf>,
-    /// The directories that may hold the batch of one of those runs.
+    /// The directories of the batches that those runs may belong to.
     batches: BTreeSet<PathBuf>,
 }
 
@@ -195,39 +196,45 @@ pub(crate) fn is_run(dir: &Path) -> bool {
 /// Searches `dir`, which is at or below the absolute path `root`. Fails instead of leaving a run out, because `check` would
 /// then pass with that run unread.
 fn collect(root: &Path, dir: &Path, depth: usize, found: &mut Found) -> io::Result<()> {
+    let mut below = subdirectories(dir)?;
     if is_run(dir) {
         found.runs.push(dir.to_owned());
         // `--out` may have named a directory inside an earlier run.
-        let is_nested = |it: &PathBuf| it.join(FILE_NAME).is_file() || it.join(scheduler::JOURNAL).is_file();
-        let mut nested = subdirectories(dir)?.into_iter().filter(is_nested);
-        return nested.try_for_each(|it| descend(root, &it, depth, found));
-    } else if dir.join(scheduler::JOURNAL).is_file() {
+        below.retain(|it| !it.ends_with(firedrill::controller::NODE_DATA) && may_hold_runs(it));
+    } else if batch::is_batch(dir) {
         found.batches.insert(dir.canonicalize()?);
     }
-    subdirectories(dir)?
-        .iter()
-        .try_for_each(|it| descend(root, it, depth, found))
+    below.iter().try_for_each(|it| descend(root, it, depth, found))
 }
 
 /// Searches the subdirectory `dir`, if its parent was less than [`DEPTH_MAX`] levels deep.
 fn descend(root: &Path, dir: &Path, depth: usize, found: &mut Found) -> io::Result<()> {
-    let (shown, before) = (dir.display(), found.runs.len());
-    if dir.is_symlink() && dir.canonicalize()?.starts_with(root) {
+    let shown = dir.display();
+    match dir.is_symlink() {
         // The search reaches the target of a link such as `latest` by its own name.
-        return Ok(());
-    } else if depth == 0 || before >= RUNS_MAX {
-        return Err(io::Error::other(format!(
+        true if dir.canonicalize()?.starts_with(root) || !may_hold_runs(dir) => Ok(()),
+        // Linked runs could count twice, or on both sides of a comparison.
+        true => Err(io::Error::other(format!(
+            "{shown} is a symbolic link that may lead to other runs; copy those runs here, or remove the link"
+        ))),
+        false if depth == 0 || found.runs.len() >= RUNS_MAX => Err(io::Error::other(format!(
             "{shown} is beyond the limit of {DEPTH_MAX} levels and {RUNS_MAX} runs; name a subdirectory"
-        )));
+        ))),
+        false => collect(root, dir, depth - 1, found),
     }
-    collect(root, dir, depth - 1, found)?;
-    // Linked runs could count twice, or on both sides of a comparison.
-    if dir.is_symlink() && found.runs.len() > before {
-        return Err(io::Error::other(format!(
-            "{shown} is a symbolic link to other runs; copy those runs here, or remove the link"
-        )));
+}
+
+/// Returns false only if there is certainly no history and no batch at or below `dir`. A run.json alone may be from `report --out`.
+fn may_hold_runs(dir: &Path) -> bool {
+    let mut open = vec![dir.to_owned()];
+    for _ in 0..RUNS_MAX {
+        let Some(dir) = open.pop() else { return false };
+        match subdirectories(&dir) {
+            Ok(below) if !dir.join(FILE_NAME).exists() && !batch::is_batch(&dir) => open.extend(below),
+            _ => return true,
+        }
     }
-    Ok(())
+    true
 }
 
 /// Returns the directories in `dir` and the links to directories, sorted by name and without the discarded runs.
@@ -265,13 +272,15 @@ mod tests {
     fn search_misses_no_run_inside_a_run_or_behind_a_link() {
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join(name);
-        for dir in ["runs/a", "runs/a/longer", "elsewhere/b"] {
+        for dir in ["runs/a", "runs/a/again/longer", "elsewhere/b"] {
             fs::create_dir_all(path(dir)).unwrap();
             fs::write(path(dir).join(FILE_NAME), "").unwrap();
         }
         std::os::unix::fs::symlink("a", path("runs/latest")).unwrap();
+        fs::create_dir_all(path("notes/1/2/3/4/5")).unwrap();
+        std::os::unix::fs::symlink("../notes", path("runs/notes")).unwrap();
         let found = find_runs(&path("runs")).unwrap();
-        assert_eq!(found.runs, ["runs/a", "runs/a/longer"].map(path));
+        assert_eq!(found.runs, ["runs/a", "runs/a/again/longer"].map(path));
         std::os::unix::fs::symlink("../elsewhere", path("runs/more")).unwrap();
         let error = find_runs(&path("runs")).unwrap_err().to_string();
         assert!(error.contains("more is a symbolic link"), "{error}");

@@ -377,7 +377,7 @@ async fn run_one(args: &Args, job: &Job, remote: Option<Connection>, signals: &m
 async fn run_batch(
     args: &Args,
     first: &LoadedScenario,
-    mut jobs: Vec<Job>,
+    jobs: Vec<Job>,
     mut catalogue: Option<Catalogue>,
     remote: Option<Connection>,
 ) -> Ended {
@@ -402,13 +402,15 @@ async fn run_batch(
         args.resume,
     )?;
     remote.into_iter().for_each(|it| scheduler.use_controller(it));
-    if let Some(shard) = args.shard {
-        (jobs, catalogue) = (shard.select(&jobs).to_vec(), None);
+    let requested = jobs;
+    let jobs = args.shard.map_or(&requested[..], |it| it.select(&requested));
+    if args.shard.is_some() {
+        catalogue = None;
     } else if !args.merge.is_empty() {
-        scheduler.merge(&args.merge, &jobs)?;
+        scheduler.merge(&args.merge, jobs)?;
     }
     if args.find.is_none() {
-        scheduler.check_all_among(&jobs)?;
+        scheduler.check_all_among(jobs)?;
     }
     let (mut search, mut done, mut rank) = (args.find.clone(), Vec::new(), BTreeMap::new());
     let work = async {
@@ -422,7 +424,11 @@ async fn run_batch(
                 rank.insert(job.name.clone(), (place, job.seed));
                 scheduler.submit(job)?;
             }
-            scheduler.put_longest_first(batch::is_sweep(&jobs));
+            // After the submissions, so that a command which they refuse leaves no record.
+            if search.is_none() && done.is_empty() {
+                scheduler.request(&requested, &args.merge)?;
+            }
+            scheduler.put_longest_first(batch::is_sweep(jobs));
             while let Some(outcome) = scheduler.next().await {
                 on_outcome(args, &mut scheduler, &outcome, shows_each_run)?;
                 search
@@ -442,8 +448,8 @@ async fn run_batch(
     summary.shard = args.shard.and_then(batch::Shard::name);
     summary.runs = done.iter().map(RunEntry::of).collect();
     let results = Results {
-        scorecard: catalogue.map(|it| it.write(&jobs, &done, &root)).transpose()?,
-        plotted: (batch::is_sweep(&jobs) && !args.as_expected).then(|| args.metric.unwrap_or(Column::PRIMARY)),
+        scorecard: catalogue.map(|it| it.write(jobs, &done, &root)).transpose()?,
+        plotted: (batch::is_sweep(jobs) && !args.as_expected).then(|| args.metric.unwrap_or(Column::PRIMARY)),
         // A value whose runs are incomplete has not passed.
         threshold: search.filter(|_| summary.stopped.is_none()).map(|it| it.conclude()),
         done: &done,

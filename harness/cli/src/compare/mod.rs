@@ -242,7 +242,7 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
         OutageChange::Unknown => Some(Exit::Inconclusive),
         OutageChange::Better | OutageChange::Same => None,
     }));
-    exits.extend(dirs.iter().map(|it| batch::exit_if_incomplete(it)));
+    exits.extend(dirs.iter().map(|it| batch::exit_if_unfinished(it)));
     // The worst run stands for a repeated outage, so a failure on both sides would hide a run without a verdict.
     let is_open = |verdict| matches!(verdict, OutageVerdict::NotRun | OutageVerdict::Inconclusive);
     if let Some(row) = b.rows.iter().find(|it| is_open(it.verdict)) {

@@ -1,7 +1,7 @@
 //! The resume file of a batch: a header, and one JSON line whenever an attempt starts or ends.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Write as _},
     path::{Path, PathBuf},
@@ -15,6 +15,8 @@ use super::job::{Job, Outcome};
 use crate::error::{Ended, OrExit as _, fail};
 
 pub(crate) const FILE_NAME: &str = "batch.jsonl";
+/// The names of all jobs that the batch's command asked for, one per line. It includes the jobs of the other shards.
+const REQUESTED: &str = "requested.txt";
 /// Marks the directory of an attempt that does not count, and says why.
 pub(crate) const DISCARDED: &str = "discarded.txt";
 
@@ -154,6 +156,36 @@ impl Journal {
                 format!("this command does not ask for {name} in {root}; --resume can only add runs"),
             )
         })
+    }
+
+    /// Records that the command asks for `jobs`. Fails if the earlier command here, or the one in any of `shards`, asked for
+    /// another job. Without this, a run that never started could be left out.
+    pub(super) fn request(&self, jobs: &[Job], shards: &[PathBuf]) -> Ended<()> {
+        let names = BTreeSet::from_iter(jobs.iter().map(|it| it.name.as_str()));
+        for dir in shards.iter().chain([&self.root]) {
+            // A new batch has no such file.
+            let earlier = fs::read_to_string(dir.join(REQUESTED)).unwrap_or_default();
+            if let Some(name) = earlier.lines().find(|it| !names.contains(it)) {
+                let help = "use the options that it had, or name a new directory";
+                let dir = dir.display();
+                return fail(
+                    Exit::Usage,
+                    format!("this command does not ask for {name}, but the one in {dir} did; {help}"),
+                );
+            }
+        }
+        let (path, draft) = (self.root.join(REQUESTED), self.root.join(format!("{REQUESTED}.new")));
+        fs::write(&draft, Vec::from_iter(names).join("\n"))
+            .and_then(|()| fs::rename(&draft, &path))
+            .or_fail_to(format!("write {}", path.display()), Exit::Internal)
+    }
+
+    /// Counts the last attempt at `job`, if the batch died before it judged that attempt.
+    pub(super) fn count_if_unjudged(&mut self, job: &Job) -> Ended<()> {
+        match self.latest.get(&job.name).is_some_and(|it| it.state == State::Started) {
+            true => self.record(job, State::Counted, self.elapsed_ms()).map(drop),
+            false => Ok(()),
+        }
     }
 
     pub(super) fn elapsed_ms(&self) -> u64 {

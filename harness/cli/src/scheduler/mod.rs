@@ -37,7 +37,7 @@ pub(crate) use self::{
     connection::{Connection, Display, Order, RunOptions},
     job::{Job, Outcome, describe_settings},
     journal::{DISCARDED, FILE_NAME as JOURNAL, counted_runs},
-    summary::{FILE_NAME as SUMMARY, RunEntry, Summary},
+    summary::{FILE_NAME as SUMMARY, RunEntry, SCHEMA as SUMMARY_SCHEMA, Summary},
 };
 use crate::{
     batch,
@@ -247,7 +247,10 @@ impl<'a> Scheduler<'a> {
     pub(crate) fn submit(&mut self, job: Job) -> Ended<()> {
         if self.known.insert(job.name.clone()) {
             match self.journal.outcome(&job)? {
-                Some(outcome) => self.finished.push_back(outcome),
+                Some(outcome) => {
+                    self.journal.count_if_unjudged(&job)?;
+                    self.finished.push_back(outcome);
+                }
                 None => self.queue.push_back(Task {
                     job,
                     limit: usize::MAX,
@@ -284,6 +287,11 @@ impl<'a> Scheduler<'a> {
     /// Fails if a resumed batch has a run that is not among `jobs`.
     pub(crate) fn check_all_among(&self, jobs: &[Job]) -> Ended<()> {
         self.journal.check_all_among(jobs)
+    }
+
+    /// Records all `jobs` of the command, also those of other shards. Fails if a resumed batch or one of `shards` asked for more.
+    pub(crate) fn request(&self, jobs: &[Job], shards: &[PathBuf]) -> Ended<()> {
+        self.journal.request(jobs, shards)
     }
 
     /// Takes the results of the batches in `shards`, which must all be among `jobs`. From then on, the scheduler starts no run.

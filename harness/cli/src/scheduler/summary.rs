@@ -12,7 +12,7 @@ use super::job::Outcome;
 use crate::error::{Ended, OrExit as _};
 
 pub(crate) const FILE_NAME: &str = "summary.json";
-const SCHEMA: &str = "firedrill.summary/v1";
+pub(crate) const SCHEMA: &str = "firedrill.summary/v1";
 
 /// A run that counts.
 #[derive(Debug, Serialize)]

@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, Write as _},
+    os::unix::process::ExitStatusExt as _,
     process::Stdio,
     time::Duration,
 };
@@ -53,6 +54,14 @@ pub(super) async fn run(order: &Order, mut stop: Stop) -> io::Result<RunEnded> {
             }
         }
     };
+    if grace.is_some() && output.status.signal() == Some(Signal::SIGTERM as i32) {
+        // The worker did not handle the signal yet, so it had started nothing.
+        return Ok(RunEnded {
+            exit_code: Exit::Interrupted.code().into(),
+            reasons: vec!["it was stopped before it began".to_owned()],
+            ..RunEnded::default()
+        });
+    }
     match output.status.success() && !output.stdout.is_empty() {
         true => Ok(RunEnded::decode(&output.stdout[..])?),
         false => Err(io::Error::other(format!(

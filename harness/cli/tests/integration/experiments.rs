@@ -113,10 +113,23 @@ pub(super) fn merge_passes_only_with_every_shard() {
         2,
         &["does not ask for"],
     );
+    // The first shard has every run of this command, but was part of a larger one.
+    let (narrower, dropped) = ("--set=steps[0].heal_after=1s", ["does not ask for small/heal_after=7s"]);
+    run(&bench, &[narrower, "--merge", "one", "--out=less"], 2, &dropped);
+    run(
+        &bench,
+        &[narrower, "--timeout=1h", "--out=one", "--resume"],
+        2,
+        &dropped,
+    );
     assert_output(&bench.output(&["check", "one"]), 5, &["only the shard 1/2"]);
     // Without its failed run, the merged batch must not pass.
+    bench.write("runs/batch-1/small/heal_after=7s/7/discarded.txt", "");
+    assert_output(&bench.output(&["check", "runs/batch-1"]), 5, &["7s/7 is missing"]);
     std::fs::remove_dir_all(bench.path("runs/batch-1/small/heal_after=7s")).unwrap();
     assert_output(&bench.output(&["check", "runs/batch-1"]), 5, &["7s/7 is missing"]);
+    std::fs::remove_file(bench.path("runs/batch-1/batch.jsonl")).unwrap();
+    assert_output(&bench.output(&["check", "runs/batch-1"]), 5, &["has no batch.jsonl"]);
     std::fs::remove_dir_all(bench.path("runs/batch-1")).unwrap();
     for incomplete in ["runs", "runs/batch-2", "runs/batch-2/small"] {
         for command in [&["compare", "one"][..], &["check"]] {
@@ -289,6 +302,17 @@ pub(super) fn resume_keeps_a_timeout_and_the_failure_of_a_killed_run() {
         6,
         &["heal_after=7s/7, already finished"],
     );
+    assert!(
+        bench
+            .read("killed/batch.jsonl")
+            .lines()
+            .last()
+            .unwrap()
+            .contains("counted")
+    );
+
+    // The limit may end a worker that does not handle signals yet.
+    run(&bench, &["--repeat=4", "--jobs=2", "--timeout=1ms"], 5, &["4 runs"]);
 }
 
 pub(super) fn resume_keeps_a_crash_at_the_start() {
