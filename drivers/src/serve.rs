@@ -80,8 +80,8 @@ struct Service<S> {
     messages: Arc<OnceLock<mpsc::Sender<Queued<ConsumedMessage>>>>,
     /// The number of SetUp calls. Each uses the next node.
     set_ups: AtomicUsize,
-    /// Set if the system was set up without a load.
-    idle_writes: OnceLock<tokio::task::JoinHandle<()>>,
+    /// The task that writes if no load does. It is `None` if the first set-up had logs or registers.
+    idle_writes: OnceLock<Option<tokio::task::JoinHandle<()>>>,
 }
 
 impl<S> Service<S> {
@@ -129,9 +129,13 @@ impl<S: System> Driver for Service<S> {
                 within(CALL_TIMEOUT, system.set_up_registers(&node.address, !logs.is_empty())).await?;
             }
         }
-        if S::STATUS_NEEDS_WRITES && *request.get_ref() == SetUpRequest::default() {
-            self.idle_writes
-                .get_or_init(|| tokio::spawn(write_while_idle(systems.clone(), nodes.clone())));
+        if S::STATUS_NEEDS_WRITES {
+            // Sessions have queues of their own, so a `send` load leaves the log that has the status idle.
+            let is_idle = request.get_ref().logs.is_empty() && !request.get_ref().registers;
+            let start = || is_idle.then(|| tokio::spawn(write_while_idle(systems.clone(), nodes.clone())));
+            if let Some(task) = self.idle_writes.get_or_init(start).as_ref().filter(|_| !is_idle) {
+                task.abort();
+            }
         }
         match self.sessions.get().filter(|_| !request.get_ref().sessions.is_empty()) {
             Some(sessions) => sessions.set_up(request).await,
@@ -281,7 +285,7 @@ async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformRespo
     response
 }
 
-/// Writes through each node in turn until the driver exits, so that a system without a load shows its leader. The writes bypass
+/// Writes through each node in turn until the driver exits, so that a system without puts shows its leader. The writes bypass
 /// network faults, where they would count as the traffic of clients.
 async fn write_while_idle<S: System>(systems: Vec<Arc<S>>, nodes: Vec<DriverNode>) {
     const INTERVAL: Duration = Duration::from_millis(200);
