@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[2]
     ("bug", "violation"),
     [
         ("none", None),
-        ("starve", "check liveness is violated: .* user 7$"),
+        ("starve", r"check liveness is violated: .* of user 7\b"),
         ("drop-cross-node", "check lost-acked is violated"),
         ("forget-offline", "check lost-acked is violated"),
     ],
