@@ -190,7 +190,7 @@ def main():
     parser.add_argument("firedrill", help="the binary")
     parser.add_argument("out", type=pathlib.Path, help="gets the run directories, as CELL/SEED")
     parser.add_argument("--jobs", type=int, default=1, help="runs at once")
-    parser.add_argument("--seeds", type=int, default=5, help="seeds for each single fault; other cells run once. 0 only writes the page")
+    parser.add_argument("--seeds", type=int, default=5, help="runs of each cell; an independent client runs once. 0 only writes the page")
     parser.add_argument("--only", default="", metavar="REGEX", help="run only the cells that match, such as 'nats-(kill|freeze)'")
     parser.add_argument("--repeat-inconclusive", action="store_true", help="run those again; the page says how often that was done")
     parser.add_argument("--page", type=pathlib.Path, default=HERE.parents[1] / "docs/systems/results.md")
@@ -201,7 +201,7 @@ def main():
     if not selected:
         parser.error(f"no cell matches {args.only!r}; the cells are {', '.join(cell.name for cell in everything)}")
     # Seed by seed, so that an interrupted batch has as many different cells as possible.
-    runs = [(cell, seed) for seed in range(1, args.seeds + 1) for cell in selected if seed == 1 or cell.section == "faults"]
+    runs = [(cell, seed) for seed in range(1, args.seeds + 1) for cell in selected if seed == 1 or cell.section != "independent"]
     pool = ThreadPoolExecutor(args.jobs)
     try:
         expected = list(pool.map(lambda job: run(args, *job), runs))
