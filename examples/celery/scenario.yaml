@@ -37,8 +37,9 @@ profiles:
     description: The web service waits until the broker has confirmed each task.
     set: { system.env.CONFIRM_PUBLISH: "true" }
   quorum:
-    description: One of three brokers is killed. The queue has a majority, so tasks should run again within 10 s.
+    description: &quorum One of three brokers is killed. The queue has a majority, so tasks should run again within 10 s.
     set:
+      description: *quorum
       systems.broker.nodes: 3
       system.env.CONFIRM_PUBLISH: "true"
       system.env.QUEUE_TYPE: quorum
