@@ -8,12 +8,15 @@ use std::{
     time::Duration,
 };
 
-use firedrill_core::history::{Class, FaultOutcome, HarnessKind};
+use firedrill_core::{
+    base::expr::Metric,
+    history::{Class, FaultOutcome, HarnessKind},
+};
 
 use super::{
     budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
     cross_check::Answers,
-    host::{Overload, excuse_lag},
+    host::{Overload, exceeded, excuse_lag},
     reason::{Cause, Circumstances, Evidence, Reason, rank},
     reported_recovery,
     result::{RunResult, assemble},
@@ -79,7 +82,6 @@ pub(super) fn decide(
     let invalid = [
         missing_checkers(&history),
         validity::setup_problems(&history, answers, torn),
-        unlimited_storage_loss(&history),
     ];
     let contradicted_recoveries = reported_recovery::contradictions(&history, &recovery);
     let unreliable = [
@@ -99,6 +101,7 @@ pub(super) fn decide(
             .flatten()
             .map(|text| Cause::Unreliable.because(text)),
     );
+    reasons.extend(unlimited_storage_loss(&history));
     reasons.extend(decisive_lag.map(|text| Cause::GeneratorLagged.because(text)));
     reasons.extend(reasons_from_checks(&history, &findings, overload.as_ref()));
     reasons.extend(budgets.iter().filter_map(reason_from_budget));
@@ -182,7 +185,11 @@ fn judge_budgets(
 ) -> (Vec<BudgetResult>, Option<Overload>) {
     let mut budgets = evaluate_budgets(measured, recovery);
     if let Some(why) = validity::why_metrics_invalid(measured.history, &measured.metrics.load) {
-        for budget in budgets.iter_mut().filter(|it| it.verdict == BudgetVerdict::Fail) {
+        // Shed load cannot lose a message. A node that the harness gave up on may only seem to have lost one.
+        let doubts_loss = validity::timed_out(measured.history).is_some();
+        for (_, _, budget) in
+            exceeded(&mut budgets).filter(|(_, expr, _)| doubts_loss || expr.metric.id != Metric::Lost)
+        {
             budget.verdict = BudgetVerdict::Unknown;
             budget.why.clone_from(&why);
         }
@@ -243,7 +250,7 @@ fn missing_checkers(history: &History) -> Vec<String> {
 }
 
 /// Describes each system that has lost stored messages, which its guarantee allows but no budget limits.
-fn unlimited_storage_loss(history: &History) -> Vec<String> {
+fn unlimited_storage_loss(history: &History) -> Vec<Reason> {
     let is_limited = |system: &SystemView| {
         let mut budgets = history.plan().expect.slo.iter();
         budgets.any(|it| it.is_about(Class::Send) && it.limits_loss_of(&system.name))
@@ -256,7 +263,7 @@ fn unlimited_storage_loss(history: &History) -> Vec<String> {
         .filter(move |it| !is_limited(it))
         .map(|it| checks::lost_writes(it).count());
     lost.filter(|count| *count > 0).map(|count| {
-        format!("{count} acknowledged messages are not stored, and `deliver.lost` does not count those; add a budget such as `send.lost < 100` to `expect.slo`")
+        Cause::UnlimitedLoss.because(format!("{count} acknowledged messages are not stored, and `deliver.lost` does not count those; add a budget such as `send.lost < 100` to `expect.slo`"))
     }).collect()
 }
 

@@ -279,7 +279,7 @@ pub(super) fn excuse_lag(measured: Measured<'_>, load: &LoadSummary, budgets: &m
     }
 }
 
-fn exceeded(budgets: &mut [BudgetResult]) -> impl Iterator<Item = (usize, Expr, &mut BudgetResult)> {
+pub(super) fn exceeded(budgets: &mut [BudgetResult]) -> impl Iterator<Item = (usize, Expr, &mut BudgetResult)> {
     let failed = budgets
         .iter_mut()
         .enumerate()

@@ -31,6 +31,8 @@ pub enum Cause {
     StopUnconfirmed,
     /// The run did not do what its scenario describes, whatever the speed of the host. For example, a fault missed its target.
     InvalidRun,
+    /// Stored messages are lost, which the guarantee allows and no budget limits. A batch does not repeat the run.
+    UnlimitedLoss,
     /// The host was overloaded, which may explain every reason after this one.
     HostOverloaded,
     /// A node did not start or stop in time, or was not ready at the end. It may hang, so a batch does not repeat the run.
@@ -93,6 +95,7 @@ impl Cause {
             Self::DriverFailed       => (Exit::Inconclusive, Harness,   Unrelated),
             Self::StopUnconfirmed    => (Exit::Inconclusive, Answers,   Unrelated),
             Self::InvalidRun         => (Exit::Inconclusive, WholeLoad, Unrelated),
+            Self::UnlimitedLoss      => (Exit::Inconclusive, WholeLoad, Unrelated),
             Self::HostOverloaded     => (Exit::Inconclusive, WholeLoad, Blamed),
             Self::NodeTimedOut       => (Exit::Inconclusive, WholeLoad, MayExplain),
             Self::NotReadBack        => (Exit::Inconclusive, WholeLoad, MayExplain),
