@@ -303,7 +303,7 @@ fn select(args: &Args) -> Ended<(Vec<LoadedScenario>, Option<Catalogue>)> {
     }
     if let Some(system) = args.system.as_ref().filter(|it| scenario::load(Path::new(it)).is_ok()) {
         note(&format!(
-            "note: {system} is a scenario, so its steps and its own budgets are not used; a preset file can set budgets"
+            "note: {system} is a scenario, so its steps, its sweep and its own budgets are not used; a preset file can set budgets"
         ));
     }
     let load = |name: &String| {
@@ -407,6 +407,7 @@ async fn run_batch(
     if args.shard.is_some() {
         catalogue = None;
     } else if !args.merge.is_empty() {
+        scheduler.request(&requested, &args.merge)?;
         scheduler.merge(&args.merge, jobs)?;
     }
     if args.find.is_none() {
@@ -426,7 +427,7 @@ async fn run_batch(
             }
             // After the submissions, so that a command which they refuse leaves no record.
             if search.is_none() && done.is_empty() {
-                scheduler.request(&requested, &args.merge)?;
+                scheduler.request(&requested, &[])?;
             }
             scheduler.put_longest_first(batch::is_sweep(jobs));
             while let Some(outcome) = scheduler.next().await {

@@ -272,8 +272,17 @@ impl Generator {
     }
 
     /// Stops drawing faults on `links`. Call it before the first draw.
-    pub(super) fn leave_out(&mut self, links: &LinkSet) {
+    /// Fails if that leaves a system without a fault to test its `progress_within`.
+    pub(super) fn leave_out(&mut self, links: &LinkSet) -> Result<(), &'static str> {
+        let can_last = |all: &[Choice]| {
+            let lasting = all.iter().filter(|it| it.can_last());
+            BTreeSet::from_iter(lasting.map(|it| it.step["system"].to_string()))
+        };
+        let before = can_last(&self.choices);
         self.choices.retain(|it| it.doubtful_links.as_ref() != Some(links));
+        (can_last(&self.choices) == before)
+            .then_some(())
+            .ok_or(NO_LASTING_FAULT)
     }
 
     /// Returns whether the fault model allows `round` after the `earlier` rounds.
@@ -343,13 +352,12 @@ impl Generator {
             && let Some(index) = self.pick(rng, can_interfere)
         {
             let at_ms = 100 * rng.random_range(0..=self.own_end_ms / 100 + 10);
-            let place = steps
-                .iter()
-                .position(|it| millis(&it["at"]).is_none_or(|own| own > at_ms));
-            steps.insert(
-                place.unwrap_or(steps.len()),
-                Self::step(&self.choices[index], ("at", duration(at_ms)), rng),
-            );
+            let is_later = |it: &Value| millis(&it["at"]).is_none_or(|own| own > at_ms);
+            let place = steps.iter().position(is_later).unwrap_or(steps.len());
+            // Timed steps must be in order, also those that follow a step with `when`.
+            let next_ms = steps[place..].iter().find_map(|it| millis(&it["at"]));
+            let start = ("at", duration(at_ms.min(next_ms.unwrap_or(at_ms))));
+            steps.insert(place, Self::step(&self.choices[index], start, rng));
             drawn.push(&self.choices[index]);
         }
         let mut lasts_ms = self.own_end_ms + MIGRATION_MS;

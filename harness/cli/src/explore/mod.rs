@@ -77,11 +77,12 @@ pub(crate) fn main(args: &Args) -> Ended {
     let mut base = match &args.scenario {
         Some(name) => {
             let path = scenarios::find(name).unwrap_or_else(|| name.into());
-            Schedule::of_scenario(&scenarios::load_variant(
-                &path,
-                scenario::SCALED,
-                args.system.as_deref(),
-            )?)
+            let loaded = scenarios::load_variant(&path, scenario::SCALED, args.system.as_deref())?;
+            let mut base = Schedule::of_scenario(&loaded);
+            if let Ok(system) = scenario::load(source.as_ref()) {
+                base.add_sweep_and_loss_budgets(Schedule::of_scenario(&system));
+            }
+            base
         }
         None => Schedule::of_system(source)?,
     };

@@ -114,8 +114,13 @@ impl Schedule {
         scenarios::make_paths_absolute(&mut document, loaded);
         for (index, own) in loaded.scenario.steps.iter().enumerate() {
             let step = &mut document["steps"][index];
-            if let Some(outcome) = step[own.fault.kind()].get_mut("expect_outcome") {
+            let keys = &mut step[own.fault.kind()];
+            if let Some(outcome) = keys.get_mut("expect_outcome") {
                 *outcome = "completed_or_aborted".into();
+                // A drawn fault may delay the operation, and an operation that times out counts as a hang.
+                if let Some(timeout_ms) = millis(&keys["timeout"]) {
+                    keys["timeout"] = duration(timeout_ms + TIMEOUT_MIN.as_millis());
+                }
             }
             // Later faults wait for the system to recover.
             if own.fault.info().heals && own.heal_after.is_none() && own.fault.duration().is_none() {
@@ -152,6 +157,16 @@ impl Schedule {
             lasting: None,
             is_local: true,
         }
+    }
+
+    /// Takes over what a scenario that is named by `--system` sets for a search, beyond its system, load and fault model.
+    pub(super) fn add_sweep_and_loss_budgets(&mut self, system: Self) {
+        self.grid = system.grid.into_iter().chain(self.grid.clone()).collect();
+        let budgets = |it: &Value| it["expect"]["slo"].as_array().cloned().unwrap_or_default();
+        let (mut all, mut added) = (budgets(&self.document), budgets(&system.document));
+        added.retain(|it| !all.contains(it));
+        all.extend(added);
+        self.document["expect"]["slo"] = all.into();
     }
 
     /// Adds `more` to the values from which settings are drawn, checks them all, and applies the first of each path.

@@ -219,7 +219,7 @@ impl<R: Runner> Search<'_, R> {
                 note(&format!(
                     "the nodes of `{from}` send nothing to the nodes of `{to}`, so no fault is drawn on those links"
                 ));
-                generator.leave_out(links);
+                generator.leave_out(links).or_exit(Exit::Capability)?;
             }
         }
         if generator.kinds().is_empty() {

@@ -158,7 +158,10 @@ impl Summary {
             text += &format!("  slowest:    {} ({})\n", it.worst_faults, it.worst_file.display());
         }
         for dir in &self.crashed_or_hung {
-            text += &format!("Never recovered, crashed, or was cut off: {}\n", dir.display());
+            text += &format!(
+                "Never recovered, crashed, hung, lost messages, or was cut off: {}\n",
+                dir.display()
+            );
         }
         for it in &self.violations {
             let limit = if it.is_minimal { "" } else { ", and may shrink further" };

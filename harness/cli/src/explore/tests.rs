@@ -53,6 +53,20 @@ fn schedules_are_valid_and_cover_every_kind_and_trigger() {
 }
 
 #[test]
+fn fault_is_drawn_in_order_among_timed_steps_that_follow_a_trigger() {
+    let own = json!([
+        { "at": "1s", "kill": "any_follower", "heal_after": "1s" },
+        { "when": { "event": "healed", "timeout": "5s" }, "disconnect": { "share": 0.5 }, "heal_after": "1s" },
+        { "at": "5s", "freeze": "any_follower", "heal_after": "10s" },
+    ]);
+    let base = base("").with_steps(own.as_array().unwrap().clone());
+    let mut generator = Generator::new(&base, "sim", &["main".to_owned()].into()).unwrap();
+    for seed in 0..12 {
+        generator.draw(seed, 1).plan("sim").unwrap();
+    }
+}
+
+#[test]
 fn schedules_and_their_reductions_stay_within_the_fault_model() {
     let most_without_power = |all: &[Schedule]| {
         let hits = |step: &Value| {

@@ -207,6 +207,7 @@ impl Runner for ScheduledRunner<'_> {
                     .with_steps(Vec::new())
                     .plan(self.backend)
                     .or_exit(Exit::Capability)?;
+                self.scheduler.record_unplannable(self.job_name(&dir, 0))?;
                 Trial {
                     no_verdict: Some(why),
                     ..Trial::default()
@@ -258,5 +259,23 @@ mod tests {
             ..Outcome::new(Job::default(), PathBuf::new(), Default::default())
         };
         assert!(Trial::of(&cut_off).crashed_or_hung && !cut_off.may_be_replaced());
+    }
+
+    #[test]
+    fn operation_that_did_not_end_may_be_a_hang() {
+        let hangs = [("move_replica", "indeterminate"), ("move_replica", "skipped"), ("delay", "indeterminate")].map(|(kind, outcome)| {
+            let fault = serde_json::json!({
+                "id": "1", "kind": kind, "system": "main", "targets": [], "shards": [], "outcome": outcome, "evidence": "",
+            });
+            let mut result = Box::<firedrill_analysis::verdict::RunResult>::default();
+            result.faults.push(serde_json::from_value(fault).unwrap());
+            let run = Outcome {
+                exit: Exit::Inconclusive,
+                result: Some(result),
+                ..Outcome::new(Job::default(), PathBuf::new(), Default::default())
+            };
+            Trial::of(&run).crashed_or_hung
+        });
+        assert_eq!(hangs, [true, false, false]);
     }
 }

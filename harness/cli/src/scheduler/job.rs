@@ -8,10 +8,14 @@ use firedrill_analysis::{
     metrics::{Measurement, recovery::Row},
     verdict::{BudgetVerdict, Cause, RunResult, analyze},
 };
-use firedrill_core::base::{
-    Exit,
-    expr::{Expr, Metric, Scope},
+use firedrill_core::{
+    base::{
+        Exit,
+        expr::{Expr, Metric, Scope},
+    },
+    history::FaultOutcome,
 };
+use firedrill_fault::FaultGroup;
 use firedrill_proto::firedrill::v1::RunEnded;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -109,6 +113,13 @@ pub(super) fn exit_of(ended: &RunEnded) -> Exit {
 fn may_hang(result: &RunResult) -> bool {
     let mut causes = result.reasons.iter().map(|it| it.cause);
     causes.any(|it| matches!(it, Cause::NodeTimedOut | Cause::NotReadBack))
+}
+
+/// Returns whether an admin operation was not seen to end, for example because it was not accepted or timed out.
+fn has_unfinished_operation(result: &RunResult) -> bool {
+    let is_operation = |kind: &str| firedrill_fault::find(kind).is_some_and(|it| it.group == FaultGroup::Migration);
+    let mut faults = result.faults.iter();
+    faults.any(|it| it.outcome == FaultOutcome::Indeterminate && is_operation(&it.kind))
 }
 
 /// A finished run.
@@ -218,7 +229,8 @@ impl Outcome {
         matches!(self.exit, Exit::Budget | Exit::Violation)
     }
 
-    /// Returns whether the run did not pass, and a node exited by itself or timed out, or the system was not back or not readable at the end.
+    /// Returns whether the run did not pass, and a node exited by itself or timed out, an admin operation did not end, the system
+    /// was not back or not readable at the end, or it lost messages that no budget limits.
     ///
     /// A run without a result counts too, because `--timeout` ends just those runs in which the system does not come back.
     pub(crate) fn crashed_or_hung(&self) -> bool {
@@ -234,6 +246,8 @@ impl Outcome {
         self.exit != Exit::Pass
             && (!result.exits.is_empty()
                 || may_hang(result)
+                || has_unfinished_operation(result)
+                || result.reasons.iter().any(|it| it.cause == Cause::UnlimitedLoss)
                 || result.rows.iter().any(|row| row.is_summary() && is_stuck(row)))
     }
 

@@ -243,6 +243,15 @@ impl<'a> Scheduler<'a> {
         self.journal.has(name)
     }
 
+    /// Records a job that cannot run as started, so that a resumption does not pass over it.
+    pub(crate) fn record_unplannable(&mut self, name: String) -> Ended<()> {
+        if !self.journal.has(&name) {
+            let job = Job { name, ..Job::default() };
+            self.journal.record(&job, State::Started, self.elapsed_ms())?;
+        }
+        Ok(())
+    }
+
     /// Queues a job, unless it was submitted before or the journal has its result.
     pub(crate) fn submit(&mut self, job: Job) -> Ended<()> {
         if self.known.insert(job.name.clone()) {

@@ -116,6 +116,7 @@ pub(super) fn merge_passes_only_with_every_shard() {
     // The first shard has every run of this command, but was part of a larger one.
     let (narrower, dropped) = ("--set=steps[0].heal_after=1s", ["does not ask for small/heal_after=7s"]);
     run(&bench, &[narrower, "--merge", "one", "--out=less"], 2, &dropped);
+    assert!(!bench.path("less/small").exists());
     run(
         &bench,
         &[narrower, "--timeout=1h", "--out=one", "--resume"],
@@ -350,6 +351,42 @@ pub(super) fn search_does_not_repeat_a_control_whose_node_crashes_or_hangs_at_it
         let journal = bench.read("runs/explore-1/batch.jsonl");
         assert_eq!(journal.matches("\"started\"").count(), 1, "{journal}");
     }
+}
+
+pub(super) fn search_of_a_scenario_keeps_what_the_file_of_its_system_demands() {
+    let bench = bench();
+    let steps = "steps: [{ at: 1s, kill: all, heal_after: 1s }]";
+    bench.write(
+        "drill.yaml",
+        format!("version: 2\nname: drill\ndescription: X.\nsystem: {{ preset: chat }}\n{steps}"),
+    );
+    let ours = bench.read("scenario.yaml");
+    let ours = ours.replace("recovery: [send.worst_gap < 6s]", "slo: [deliver.lost < 77]");
+    let demands = "fault_model: { longest: 4321ms }\nsweep: { 'load[0].rate': [23/s] }";
+    bench.write("ours.yaml", format!("{ours}\n{demands}"));
+    let search = ["explore", "drill.yaml", "--system=ours.yaml", "--runs=1", "--faults=1"];
+    assert_output(&bench.output(&search), 0, &[]);
+    let journal = bench.read("runs/explore-1/batch.jsonl");
+    let last: serde_json::Value = serde_json::from_str(journal.lines().last().unwrap()).unwrap();
+    let (dir, _) = last["job"].as_str().unwrap().split_once('/').unwrap();
+    let schedule = bench.read(&format!("runs/explore-1/{dir}/schedule.yaml"));
+    for demand in ["4321ms", "23/s", "deliver.lost < 77"] {
+        assert!(schedule.contains(demand), "{demand} is not in {schedule}");
+    }
+}
+
+pub(super) fn shed_load_does_not_excuse_a_loss() {
+    let bench = bench();
+    let yaml = single_node().replace("checks: all", "checks: [phantom], slo: [deliver.lost < 1]");
+    let yaml = yaml.replace("shards: 1", "shards: 1, inject_bug: drop-delivery");
+    bench.write(
+        "scenario.yaml",
+        yaml.replace(
+            "rate: 20/s",
+            "rate: 20/s\n    in_flight_max: 5\n    retry: { attempts: 5, base: 100ms, cap: 1s }",
+        ),
+    );
+    run(&bench, &[], 6, &["the generator shed"]);
 }
 
 pub(super) fn resumed_search_keeps_a_violation_in_a_schedule_that_it_no_longer_draws() {

@@ -279,6 +279,7 @@ fn system_sections(system: &str) -> Result<(Value, Option<String>), ScenarioErro
             "settle",
             "drain_timeout",
             "expect",
+            "fault_model",
         ];
         keys.retain(|key, _| kept.contains(&key.as_str()));
         // Its own budgets refer to its own steps. Those of its preset still hold.
