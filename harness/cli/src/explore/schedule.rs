@@ -117,10 +117,12 @@ impl Schedule {
             let keys = &mut step[own.fault.kind()];
             if let Some(outcome) = keys.get_mut("expect_outcome") {
                 *outcome = "completed_or_aborted".into();
-                // A drawn fault may delay the operation, and an operation that times out counts as a hang.
-                if let Some(timeout_ms) = millis(&keys["timeout"]) {
-                    keys["timeout"] = duration(timeout_ms + TIMEOUT_MIN.as_millis());
-                }
+            }
+            // A drawn fault may delay the operation, and an operation that times out counts as a hang.
+            if own.fault.info().group == firedrill_fault::FaultGroup::Migration
+                && let Some(timeout_ms) = keys.get("timeout").and_then(millis)
+            {
+                keys["timeout"] = duration(timeout_ms + TIMEOUT_MIN.as_millis());
             }
             // Later faults wait for the system to recover.
             if own.fault.info().heals && own.heal_after.is_none() && own.fault.duration().is_none() {

@@ -67,6 +67,16 @@ fn fault_is_drawn_in_order_among_timed_steps_that_follow_a_trigger() {
 }
 
 #[test]
+fn own_operation_gets_time_to_outlast_a_drawn_fault() {
+    let own = json!({ "at": "1s", "rolling_restart": { "gate": "none", "timeout": "3s" } });
+    let base = Schedule::of_scenario(&base("").with_steps(vec![own]).load().unwrap());
+    assert_eq!(
+        schedule::millis(&base.steps()[0]["rolling_restart"]["timeout"]),
+        Some(63_000)
+    );
+}
+
+#[test]
 fn schedules_and_their_reductions_stay_within_the_fault_model() {
     let most_without_power = |all: &[Schedule]| {
         let hits = |step: &Value| {
