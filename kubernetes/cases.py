@@ -196,8 +196,9 @@ def attached_kill(cluster):
     # etcd's revision counts the writes of all three senders, and the history must have no fewer acknowledgements.
     ip = etcd_pods()["etcd-0"]["status"]["podIP"]
     revision = json.loads(sh("etcdctl", f"--endpoints={ip}:2379", "endpoint", "status", "-w", "json"))[0]["Status"]["header"]["revision"]
-    load = result["load"]
-    assert load["ok"] <= revision <= load["ok"] + load["unknown"] + 10, (revision, load)
+    # The check after the load sends two canaries to each of the 16 keys and the probe's key, through each of the three nodes.
+    load, canaries = result["load"], 2 * 17 * 3
+    assert load["ok"] <= revision - canaries <= load["ok"] + load["unknown"] + 10, (revision, load)
 
 
 @case
