@@ -362,7 +362,7 @@ pub(super) fn search_of_a_scenario_keeps_what_the_file_of_its_system_demands() {
     );
     let ours = bench.read("scenario.yaml");
     let ours = ours.replace("recovery: [send.worst_gap < 6s]", "slo: [deliver.lost < 77]");
-    let demands = "fault_model: { longest: 4321ms }\nsweep: { 'load[0].rate': [23/s] }";
+    let demands = "fault_model: { longest: 4321ms, exclude: [disconnect, reset, pause_clients] }\nsweep: { 'load[0].rate': [23/s] }";
     bench.write("ours.yaml", format!("{ours}\n{demands}"));
     let search = ["explore", "drill.yaml", "--system=ours.yaml", "--runs=1", "--faults=1"];
     assert_output(&bench.output(&search), 0, &[]);
@@ -370,7 +370,7 @@ pub(super) fn search_of_a_scenario_keeps_what_the_file_of_its_system_demands() {
     let last: serde_json::Value = serde_json::from_str(journal.lines().last().unwrap()).unwrap();
     let (dir, _) = last["job"].as_str().unwrap().split_once('/').unwrap();
     let schedule = bench.read(&format!("runs/explore-1/{dir}/schedule.yaml"));
-    for demand in ["4321ms", "23/s", "deliver.lost < 77"] {
+    for demand in ["4s 321ms", "23/s", "deliver.lost < 77"] {
         assert!(schedule.contains(demand), "{demand} is not in {schedule}");
     }
 }
