@@ -381,6 +381,9 @@ async fn run_batch(
     mut catalogue: Option<Catalogue>,
     remote: Option<Connection>,
 ) -> Ended {
+    for shard in &args.merge {
+        scheduler::check_requested(shard, &jobs)?;
+    }
     let root = batch::directory(args.out.as_deref(), "batch")?;
     let shows_each_run = !(args.scheduler.is_parallel() || args.as_expected || batch::is_sweep(&jobs));
     // Such a batch keeps runs whose times are unreliable, so no other may take them over.
@@ -407,7 +410,7 @@ async fn run_batch(
     if args.shard.is_some() {
         catalogue = None;
     } else if !args.merge.is_empty() {
-        scheduler.request(&requested, &args.merge)?;
+        scheduler.request(&requested)?;
         scheduler.merge(&args.merge, jobs)?;
     }
     if args.find.is_none() {
@@ -426,8 +429,8 @@ async fn run_batch(
                 scheduler.submit(job)?;
             }
             // After the submissions, so that a command which they refuse leaves no record.
-            if search.is_none() && done.is_empty() {
-                scheduler.request(&requested, &[])?;
+            if search.is_none() && done.is_empty() && args.merge.is_empty() {
+                scheduler.request(&requested)?;
             }
             scheduler.put_longest_first(batch::is_sweep(jobs));
             while let Some(outcome) = scheduler.next().await {

@@ -158,26 +158,19 @@ impl Journal {
         })
     }
 
-    /// Records that the command asks for `jobs`. Fails if the earlier command here, or the one in any of `shards`, asked for
-    /// another job. Without this, a run that never started could be left out.
-    pub(super) fn request(&self, jobs: &[Job], shards: &[PathBuf]) -> Ended<()> {
-        let names = BTreeSet::from_iter(jobs.iter().map(|it| it.name.as_str()));
-        for dir in shards.iter().chain([&self.root]) {
-            // A new batch has no such file.
-            let earlier = fs::read_to_string(dir.join(REQUESTED)).unwrap_or_default();
-            if let Some(name) = earlier.lines().find(|it| !names.contains(it)) {
-                let help = "use the options that it had, or name a new directory";
-                let dir = dir.display();
-                return fail(
-                    Exit::Usage,
-                    format!("this command does not ask for {name}, but the one in {dir} did; {help}"),
-                );
-            }
-        }
+    /// Records that the command asks for `jobs`. Fails if an earlier command in this directory asked for another job.
+    pub(super) fn request(&self, jobs: &[Job]) -> Ended<()> {
         let (path, draft) = (self.root.join(REQUESTED), self.root.join(format!("{REQUESTED}.new")));
-        fs::write(&draft, Vec::from_iter(names).join("\n"))
-            .and_then(|()| fs::rename(&draft, &path))
-            .or_fail_to(format!("write {}", path.display()), Exit::Internal)
+        // The file is written before the first run starts.
+        if path.exists() || !self.latest.is_empty() {
+            check_requested(&self.root, jobs)?;
+        }
+        fs::write(
+            &draft,
+            Vec::from_iter(jobs.iter().map(|it| it.name.as_str())).join("\n"),
+        )
+        .and_then(|()| fs::rename(&draft, &path))
+        .or_fail_to(format!("write {}", path.display()), Exit::Internal)
     }
 
     /// Counts the last attempt at `job`, if the batch died before it judged that attempt.
@@ -267,6 +260,22 @@ impl Journal {
     }
 }
 
+/// Fails if the command that made the batch in `root` asked for a job that is not among `jobs`, or if the record of that command is
+/// gone. Without this check, a run that never started could be left out.
+pub(crate) fn check_requested(root: &Path, jobs: &[Job]) -> Ended<()> {
+    let (path, root) = (root.join(REQUESTED), root.display());
+    let action = format!("read {}, which lists the runs of a batch", path.display());
+    let earlier = fs::read_to_string(&path).or_fail_to(action, Exit::Usage)?;
+    let names = BTreeSet::from_iter(jobs.iter().map(|it| it.name.as_str()));
+    earlier.lines().find(|it| !names.contains(it)).map_or(Ok(()), |name| {
+        let help = "use the options that it had, or name a new directory";
+        fail(
+            Exit::Usage,
+            format!("this command does not ask for {name}, but the one in {root} did; {help}"),
+        )
+    })
+}
+
 /// Prevents a resumption of the batch that holds `run`, until the returned file is closed. A worker outlives a batch that is
 /// killed, and may still record a failure.
 pub(super) fn prevent_resumption(run: &Path) -> Option<File> {
@@ -326,6 +335,23 @@ fn copy_run(from: &Path, to: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn batch_that_lost_its_list_of_runs_cannot_be_narrowed() {
+        let jobs = ["x/1", "x/2"].map(|name| Job {
+            name: name.to_owned(),
+            ..Job::default()
+        });
+        let root = tempfile::tempdir().unwrap();
+        let mut journal = Journal::open(root.path(), "run", false).unwrap();
+        journal.request(&jobs).unwrap();
+        journal.record(&jobs[0], State::Started, 0).unwrap();
+        journal.request(&jobs).unwrap();
+        assert!(journal.request(&jobs[..1]).is_err());
+        fs::remove_file(root.path().join(REQUESTED)).unwrap();
+        assert!(journal.request(&jobs[..1]).is_err());
+        assert!(check_requested(root.path(), &jobs[..1]).is_err());
+    }
 
     #[test]
     fn only_counted_runs_and_failures_are_reused() {

@@ -36,7 +36,7 @@ use self::{
 pub(crate) use self::{
     connection::{Connection, Display, Order, RunOptions},
     job::{Job, Outcome, describe_settings},
-    journal::{DISCARDED, FILE_NAME as JOURNAL, counted_runs},
+    journal::{DISCARDED, FILE_NAME as JOURNAL, check_requested, counted_runs},
     summary::{FILE_NAME as SUMMARY, RunEntry, SCHEMA as SUMMARY_SCHEMA, Summary},
 };
 use crate::{
@@ -298,9 +298,9 @@ impl<'a> Scheduler<'a> {
         self.journal.check_all_among(jobs)
     }
 
-    /// Records all `jobs` of the command, also those of other shards. Fails if a resumed batch or one of `shards` asked for more.
-    pub(crate) fn request(&self, jobs: &[Job], shards: &[PathBuf]) -> Ended<()> {
-        self.journal.request(jobs, shards)
+    /// Records all `jobs` of the command, also those of other shards. Fails if a resumed batch asked for more.
+    pub(crate) fn request(&self, jobs: &[Job]) -> Ended<()> {
+        self.journal.request(jobs)
     }
 
     /// Takes the results of the batches in `shards`, which must all be among `jobs`. From then on, the scheduler starts no run.
