@@ -285,7 +285,7 @@ async fn perform<S: System>(system: &S, request: PerformRequest) -> PerformRespo
     response
 }
 
-/// Writes through each node in turn until the driver exits, so that a system without puts shows its leader. The writes bypass
+/// Writes through each node in turn until the task is aborted, so that a system without puts shows its leader. The writes bypass
 /// network faults, where they would count as the traffic of clients.
 async fn write_while_idle<S: System>(systems: Vec<Arc<S>>, nodes: Vec<DriverNode>) {
     const INTERVAL: Duration = Duration::from_millis(200);

@@ -185,7 +185,8 @@ fn judge_budgets(
 ) -> (Vec<BudgetResult>, Option<Overload>) {
     let mut budgets = evaluate_budgets(measured, recovery);
     if let Some(why) = validity::why_metrics_invalid(measured.history, &measured.metrics.load) {
-        // Shed load cannot lose a message. A node that the harness gave up on may only seem to have lost one.
+        // Neither shed load nor an unsteady baseline loses a message. A node that the harness gave up on may only seem to have
+        // lost one.
         let doubts_loss = validity::timed_out(measured.history).is_some();
         for (_, _, budget) in
             exceeded(&mut budgets).filter(|(_, expr, _)| doubts_loss || expr.metric.id != Metric::Lost)

@@ -233,7 +233,7 @@ impl<R: Runner> Search<'_, R> {
         let trial = self.run(&probe, "looking for traffic").await?;
         if let Some(failure) = trial.failures.first() {
             self.investigate(failure.clone(), probe, trial.clone()).await?;
-        } else if trial.crashed_or_hung {
+        } else if trial.may_hide_failure {
             self.findings.schedules.push((probe, trial.clone()));
         }
         Ok(trial.missed_traffic)
@@ -259,7 +259,7 @@ impl<R: Runner> Search<'_, R> {
         loop {
             let trial = self.run(&control, "control").await?;
             attempts += 1;
-            if trial.no_verdict.is_none() || trial.crashed_or_hung || self.is_exact || attempts == CONTROL_ATTEMPTS {
+            if trial.no_verdict.is_none() || trial.may_hide_failure || self.is_exact || attempts == CONTROL_ATTEMPTS {
                 return Ok(trial);
             }
         }

@@ -29,7 +29,7 @@ pub(super) struct Summary {
     failed: usize,
     /// The directories of these trials.
     without_verdict: Vec<PathBuf>,
-    crashed_or_hung: Vec<PathBuf>,
+    may_hide_failure: Vec<PathBuf>,
     /// The kinds of fault and the settings that could be drawn, and were in no schedule with a verdict.
     untried: Vec<String>,
     /// The scenario's `expect.checks`. Empty if all checks ran.
@@ -68,12 +68,13 @@ impl Summary {
     pub(super) fn new(base: &Schedule, findings: &Findings, dir: &Path, stopped: Option<Exit>) -> Self {
         let trials = || findings.schedules.iter().map(|it| &it.1);
         let dirs = |wanted: fn(&&Trial) -> bool| Vec::from_iter(trials().filter(wanted).map(|it| dir.join(&it.dir)));
-        let (without_verdict, crashed_or_hung) = (dirs(|it| it.no_verdict.is_some()), dirs(|it| it.crashed_or_hung));
+        let (without_verdict, may_hide_failure) = (dirs(|it| it.no_verdict.is_some()), dirs(|it| it.may_hide_failure));
         let (decided, failed) = (
             trials().len() - without_verdict.len(),
             dirs(|it| !it.failures.is_empty()).len(),
         );
-        let is_conclusive = decided * 100 >= trials().len().max(1) * VERDICTS_MIN_PERCENT && crashed_or_hung.is_empty();
+        let is_conclusive =
+            decided * 100 >= trials().len().max(1) * VERDICTS_MIN_PERCENT && may_hide_failure.is_empty();
         let failures = findings.violations.iter().map(|it| {
             if it.failure.is_budget {
                 Exit::Budget
@@ -118,7 +119,7 @@ impl Summary {
             passed: decided - failed,
             failed,
             without_verdict,
-            crashed_or_hung,
+            may_hide_failure,
             untried,
             only_checks: base.listed_checks(),
             recovery: times.last().map(|(_, schedule, trial)| Recovery {
@@ -157,7 +158,7 @@ impl Summary {
             );
             text += &format!("  slowest:    {} ({})\n", it.worst_faults, it.worst_file.display());
         }
-        for dir in &self.crashed_or_hung {
+        for dir in &self.may_hide_failure {
             text += &format!(
                 "Never recovered, crashed, hung, lost messages, or was cut off: {}\n",
                 dir.display()

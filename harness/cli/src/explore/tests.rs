@@ -132,6 +132,18 @@ fn progress_is_demanded_of_a_load_that_the_steady_state_leaves_out() {
 }
 
 #[test]
+fn idle_links_cannot_take_away_the_last_fault_that_tests_progress() {
+    let accepted = ["", "kill, stop, freeze, power_loss"].map(|excluded| {
+        let base = base(&format!("progress_within: 10s, exclude: [{excluded}]"));
+        // Nodes without a leader need not talk to each other.
+        let mut generator = Generator::new(&base, "sim", &BTreeSet::new()).unwrap();
+        let links = generator.doubtful_links().pop_first().unwrap();
+        generator.leave_out(&links).is_ok()
+    });
+    assert_eq!(accepted, [true, false]);
+}
+
+#[test]
 fn settings_upgrades_and_a_lasting_fault_are_drawn() {
     let mut base = base("upgrades: ['2'], progress_within: 10s");
     let grid = |path: &str| [(path.to_owned(), vec!["4".to_owned(), "6".to_owned()])].into();
@@ -189,7 +201,7 @@ impl<F: FnMut(&Schedule) -> Trial> Runner for Scripted<F> {
 async fn schedule_that_started_early_counts_after_the_time_is_over() {
     // The time ends after seed 20. Seed 25 is a variation.
     let script = |schedule: &Schedule| Trial {
-        crashed_or_hung: schedule.seed() == 25,
+        may_hide_failure: schedule.seed() == 25,
         ..Trial::default()
     };
     assert_eq!(search_ahead(4, script).await["exit_code"], 0);
@@ -269,11 +281,11 @@ async fn flaky_violation_is_shrunk_and_its_rate_is_measured() {
 
 #[tokio::test]
 async fn search_passes_only_with_enough_verdicts_and_every_recovery() {
-    for (undecided, crashed_or_hung, exit) in [(2, false, 0), (3, false, 5), (1, true, 5)] {
+    for (undecided, may_hide_failure, exit) in [(2, false, 0), (3, false, 5), (1, true, 5)] {
         let summary = search(|schedule| match schedule.seed() {
             seed if seed > 20 - undecided => Trial {
                 no_verdict: Some(String::new()),
-                crashed_or_hung,
+                may_hide_failure,
                 ..Trial::default()
             },
             seed => Trial {
@@ -321,7 +333,7 @@ async fn hang_in_the_control_or_in_the_probe_for_traffic_counts() {
             runs += 1;
             Trial {
                 no_verdict: (runs == hung_run).then(|| "it hung".to_owned()),
-                crashed_or_hung: runs == hung_run,
+                may_hide_failure: runs == hung_run,
                 ..Trial::default()
             }
         });

@@ -44,8 +44,8 @@ pub(super) struct Trial {
     pub(super) no_verdict: Option<String>,
     /// The lower limit of its longest time from a heal to full recovery.
     pub(super) recovery_ms: Option<f64>,
-    /// See [`Outcome::crashed_or_hung`].
-    pub(super) crashed_or_hung: bool,
+    /// See [`Outcome::may_hide_failure`].
+    pub(super) may_hide_failure: bool,
     /// Whether it has no verdict, and one of its faults met none of the system's traffic.
     pub(super) missed_traffic: bool,
     /// The systems whose nodes reported a leader. Only for a run without faults or without a verdict.
@@ -95,7 +95,7 @@ impl Trial {
             no_verdict: (exit != Exit::Pass && failures.is_empty()).then(|| outcome.reasons.join("\n")),
             took_ms: outcome.duration_ms() as u64,
             recovery_ms: times.flatten().map(|[low, _]| low.max(0.0).round()).reduce(f64::max),
-            crashed_or_hung: outcome.crashed_or_hung(),
+            may_hide_failure: outcome.may_hide_failure(),
             failures,
             ..Self::default()
         }
@@ -258,7 +258,26 @@ mod tests {
             exit: Exit::Inconclusive,
             ..Outcome::new(Job::default(), PathBuf::new(), Default::default())
         };
-        assert!(Trial::of(&cut_off).crashed_or_hung && !cut_off.may_be_replaced());
+        assert!(Trial::of(&cut_off).may_hide_failure && !cut_off.may_be_replaced());
+    }
+
+    #[test]
+    fn run_that_lost_stored_messages_is_not_repeated() {
+        use firedrill_analysis::verdict::{Cause, Reason, RunResult};
+        let replaceable = [Cause::UnlimitedLoss, Cause::GeneratorLagged].map(|cause| {
+            let mut result = Box::<RunResult>::default();
+            result.reasons.push(Reason {
+                cause,
+                text: String::new(),
+            });
+            let run = Outcome {
+                exit: Exit::Inconclusive,
+                result: Some(result),
+                ..Outcome::new(Job::default(), PathBuf::new(), Default::default())
+            };
+            run.may_be_replaced()
+        });
+        assert_eq!(replaceable, [false, true]);
     }
 
     #[test]
@@ -274,7 +293,7 @@ mod tests {
                 result: Some(result),
                 ..Outcome::new(Job::default(), PathBuf::new(), Default::default())
             };
-            Trial::of(&run).crashed_or_hung
+            Trial::of(&run).may_hide_failure
         });
         assert_eq!(hangs, [true, false, false]);
     }

@@ -233,7 +233,7 @@ impl Outcome {
     /// was not back or not readable at the end, or it lost messages that no budget limits.
     ///
     /// A run without a result counts too, because `--timeout` ends just those runs in which the system does not come back.
-    pub(crate) fn crashed_or_hung(&self) -> bool {
+    pub(crate) fn may_hide_failure(&self) -> bool {
         let Some(result) = &self.result else { return true };
         let is_stuck = |row: &Row| {
             [
@@ -256,7 +256,7 @@ impl Outcome {
     /// A failure always stands: the analysis has already withdrawn each one that the host can explain, and repeating any other
     /// could turn a rare bug into a pass. For the same reason, a crash or a hang stands.
     pub(crate) fn may_be_replaced(&self) -> bool {
-        matches!(self.exit, Exit::Pass | Exit::Inconclusive | Exit::Internal) && !self.crashed_or_hung()
+        matches!(self.exit, Exit::Pass | Exit::Inconclusive | Exit::Internal) && !self.may_hide_failure()
     }
 
     pub(crate) fn verdict(&self) -> &'static str {
