@@ -192,6 +192,20 @@ fn budgets_are_inconclusive_without_steady_state() {
 }
 
 #[test]
+fn loss_counts_without_steady_state_unless_the_harness_gave_up_on_a_node() {
+    let script = with_plan(script(), "/expect/slo", json!(["deliver.lost < 1"]));
+    let verdicts = [HarnessKind::NotSteady, HarnessKind::TimedOut].map(|kind| {
+        let analysis = edited(&script, |events| {
+            let first = events.iter().position(|it| matches!(it, Event::Delivered(_)));
+            events.remove(first.unwrap());
+            events.push(harness(kind));
+        });
+        analysis.budgets[0].verdict
+    });
+    assert_eq!(verdicts, [BudgetVerdict::Fail, BudgetVerdict::Unknown]);
+}
+
+#[test]
 fn users_within_slo_counts_users_not_operations() {
     let evaluate = |script: Script, budget: &str| {
         let analysis = analyze_script(&with_plan(script, "/expect/slo", json!([budget])));

@@ -133,7 +133,7 @@ fn progress_is_demanded_of_a_load_that_the_steady_state_leaves_out() {
 
 #[test]
 fn idle_links_cannot_take_away_the_last_fault_that_tests_progress() {
-    let accepted = ["", "kill, stop, freeze, power_loss"].map(|excluded| {
+    let accepted = ["", "kill, stop, freeze, power_loss, isolate"].map(|excluded| {
         let base = base(&format!("progress_within: 10s, exclude: [{excluded}]"));
         // Nodes without a leader need not talk to each other.
         let mut generator = Generator::new(&base, "sim", &BTreeSet::new()).unwrap();
