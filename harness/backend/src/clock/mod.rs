@@ -50,7 +50,7 @@ pub trait WallClocks: Send + Sync {
 
     /// Returns whether a server among `pids`, the processes of `node`, has read its wall clock since an earlier call with
     /// this `watch` found it. A server is a process with a socket on one of the node's ports, so a wrapper script or a
-    /// helper does not count. Blocks briefly.
+    /// helper does not count. If the node has no port, any TCP or UDP socket counts. Blocks briefly.
     ///
     /// # Errors
     /// Fails if the node has no clock of its own or a server's memory may not be read.

@@ -23,7 +23,8 @@ pub(super) fn suffix(version: u32) -> String {
     format!("{MARK}{version:0VERSION_DIGITS$}")
 }
 
-/// Returns whether process `pid` has a socket on one of the local `ports`, listening or connected.
+/// Returns whether process `pid` has a socket on one of the local `ports`, listening or connected. A worker has no
+/// `ports`, so each of its TCP and UDP sockets counts.
 pub(super) fn serves(pid: u32, ports: &[u16]) -> bool {
     let own: BTreeSet<u64> = sockets_of(pid).map(|(_, inode)| inode).collect();
     let Some(process) = Process::new(pid.cast_signed()).ok().filter(|_| !own.is_empty()) else {
@@ -33,7 +34,7 @@ pub(super) fn serves(pid: u32, ports: &[u16]) -> bool {
     let udp = [process.udp(), process.udp6()].into_iter().flatten().flatten();
     tcp.map(|it| (it.inode, it.local_address))
         .chain(udp.map(|it| (it.inode, it.local_address)))
-        .any(|(inode, local)| own.contains(&inode) && ports.contains(&local.port()))
+        .any(|(inode, local)| own.contains(&inode) && (ports.is_empty() || ports.contains(&local.port())))
 }
 
 /// Returns the newest version in the memory of `library` in process `pid`, or `None` if there is none or it has exited.

@@ -262,6 +262,22 @@ pub(super) fn worker_that_exits_with_status_0_is_reported_and_may_be_restarted()
     }
 }
 
+pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
+    // Without a socket, the shell could be a wrapper around the real worker.
+    for (connect, code, reason) in [
+        ("exec 3<>/dev/udp/127.0.0.1/9", 0, None),
+        (":", 5, Some("did not read its wall clock")),
+    ] {
+        let skew = json!({ "target": "worker.n1", "offset": "1h" });
+        let steps = json!([{ "at": "0s", "clock_skew": skew, "heal_after": "2s" }]);
+        let mut scenario = scenario("{db.n1.address:client}", steps);
+        let script = format!("{connect}; while sleep 0.1; do echo working at $EPOCHSECONDS; done");
+        scenario["systems"]["worker"] =
+            json!({ "kind": "command", "nodes": 1, "command": ["bash", "-c", script], "ready": { "log": "working" } });
+        assert_output(&run(&Bench::new(), &scenario), code, reason.as_slice());
+    }
+}
+
 pub(super) fn worker_that_does_not_work_again_never_passes() {
     let until_stop = "touch up; until rm stop 2>/dev/null; do sleep 0.05; done; rm up";
     for (script, reason) in [
