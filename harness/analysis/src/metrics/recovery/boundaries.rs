@@ -90,8 +90,10 @@ pub(super) struct OutageEvidence<'a> {
     pub(super) from: Nanos,
     /// The scheduled time of the first operation after the outage.
     pub(super) to: Nanos,
-    /// That operation may itself have waited for the recovery, so evidence counts until this later time.
+    /// That operation may itself have waited for the recovery, so the recovery happened by this later time.
     pub(super) until: Nanos,
+    /// Evidence counts until `until`, or until a fault that begins after `to`. Anything later may be the work of that fault.
+    pub(super) evidence_until: Nanos,
     /// An operation that takes longer than this is part of an outage.
     pub(super) latency_limit: Duration,
 }
@@ -179,7 +181,14 @@ impl<'a> OutageEvidence<'a> {
                 .filter(is_of_clients)
                 .for_each(|it| it.began = Some(self.from));
         }
-        found
+        let mut split = Vec::new();
+        for boundary in found {
+            if boundary.kind == StageKind::Fault {
+                split.extend(self.pauses_between_faults(last(&split), boundary.at));
+            }
+            split.push(boundary);
+        }
+        split
     }
 
     /// Adds the step that `find` sees after the last boundary. `find` returns the step last, after any unexplained time before it.
@@ -200,7 +209,7 @@ impl<'a> OutageEvidence<'a> {
     }
 
     fn covers(&self, at: Nanos) -> bool {
-        (self.from..=self.until).contains(&at)
+        (self.from..=self.evidence_until).contains(&at)
     }
 
     /// Returns the system, its dependencies, and the system that the fault hit.

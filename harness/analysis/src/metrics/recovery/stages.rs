@@ -48,6 +48,7 @@ pub(crate) fn add_stages(
         );
         row.stages = stages(history, row, fault, outages, &|from, to, latest: Nanos| {
             let until = latest.plus(latency_limit);
+            let next_fault = faults.values().map(|it| start(it)).filter(|at| *at > to).min();
             OutageEvidence {
                 history,
                 system,
@@ -59,6 +60,7 @@ pub(crate) fn add_stages(
                 from,
                 to,
                 until,
+                evidence_until: next_fault.map_or(until, |at| at.min(until)),
                 latency_limit,
             }
             .boundaries()

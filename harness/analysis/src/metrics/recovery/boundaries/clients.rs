@@ -35,7 +35,9 @@ impl<'a> OutageEvidence<'a> {
             let opened = connections.filter(|it| {
                 let is_to_leader = |new: &Elected<'_>| (new.system, new.node) == (&it.to_system, &it.to_node);
                 let is_affected = [&it.system, &it.to_system].contains(&&self.fault.system);
-                !it.refused && (since..=self.until).contains(&it.at) && elected.map_or(is_affected, is_to_leader)
+                !it.refused
+                    && (since..=self.evidence_until).contains(&it.at)
+                    && elected.map_or(is_affected, is_to_leader)
             });
             last_of_firsts(opened.map(|it| {
                 let (from, to) = (qualified(&it.node, &it.system), qualified(&it.to_node, &it.to_system));
@@ -64,7 +66,7 @@ impl<'a> OutageEvidence<'a> {
         let sessions = &self.system.sessions;
         let during = sessions[sessions.partition_point(|it| it.at < self.from)..]
             .iter()
-            .take_while(|it| it.at <= self.until);
+            .take_while(|it| it.at <= self.evidence_until);
         let (mut lost, mut back) = (BTreeSet::new(), None);
         for update in during {
             match update.change {

@@ -134,6 +134,27 @@ impl<'a> OutageEvidence<'a> {
         faults.filter(move |it| it.bursts == 0 && lasted(it) && it.heal_requested.is_some_and(|at| self.covers(at)))
     }
 
+    /// Returns the start and the end of each time from `since` to `to` in which no fault was active. Nobody waited for a heal then.
+    /// A flap is active between its bursts too.
+    pub(super) fn pauses_between_faults(&self, since: Nanos, to: Nanos) -> Vec<Boundary> {
+        let faults = self.systems().flat_map(|it| self.history.faults_of(&it.name));
+        let mut faults = Vec::from_iter(faults.filter(|it| it.effective.is_some() && start(it) < to));
+        faults.sort_by_key(|it| start(it));
+        let (mut found, mut active_until, mut last_ended) = (Vec::new(), since, None);
+        for fault in faults {
+            let (began, ended) = (start(fault), fault.ended().unwrap_or(to));
+            if began > active_until {
+                let evidence = last_ended.take().map(|id| format!("fault {id} ended"));
+                found.extend(evidence.map(|it| Boundary::seen(StageKind::Fault, active_until, active_until, it)));
+                found.push(Boundary::seen(StageKind::Unexplained, began, began, String::new()));
+            }
+            if ended > active_until {
+                (active_until, last_ended) = (ended, Some(&fault.id));
+            }
+        }
+        found
+    }
+
     /// Returns whether the heal of `fault` came before the election, and the other nodes could not have held it alone.
     pub(super) fn election_waited_for(&self, elected: &Elected<'_>, fault: &FaultWindow) -> bool {
         let processes = self

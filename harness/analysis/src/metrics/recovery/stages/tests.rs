@@ -349,6 +349,23 @@ fn election_may_have_begun_before_a_late_outage() {
 }
 
 #[test]
+fn fault_that_begins_after_an_outage_does_not_explain_it() {
+    for caused in [vec![], vec![line(9035, "n2", Election)], vec![start(9035, "n2")]] {
+        let verdict = verdict_after(&[(5000, 6000), (9020, 9040)], caused, "send.unexplained_stage < 1s");
+        assert_eq!(verdict, BudgetVerdict::Fail);
+    }
+}
+
+#[test]
+fn time_between_two_faults_is_not_a_wait_for_a_heal() {
+    let verdicts = [6000, 8700].map(|healed_ms| {
+        let faults = [(5000, healed_ms), (8500, 9000)];
+        verdict_after(&faults, Vec::new(), "send.unexplained_stage < 1s")
+    });
+    assert_eq!(verdicts, [BudgetVerdict::Fail, BudgetVerdict::Pass]);
+}
+
+#[test]
 fn wait_for_a_heal_may_be_backoff_if_another_node_was_up() {
     let verdicts = [Vec::new(), vec![start(0, "spare")]].map(|it| verdict_with(it, "send.backoff_stage < 1s"));
     assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
