@@ -183,8 +183,9 @@ impl<'a> OutageEvidence<'a> {
         }
         let mut split = Vec::new();
         for boundary in found {
-            if boundary.kind == StageKind::Fault {
-                split.extend(self.pauses_between_faults(last(&split), boundary.at));
+            use StageKind::{Detection, Election, Failover, Fault, Restart};
+            if matches!(boundary.kind, Fault | Restart | Detection | Election | Failover) {
+                split.extend(self.pauses_between_faults(last(&split), &boundary));
             }
             split.push(boundary);
         }

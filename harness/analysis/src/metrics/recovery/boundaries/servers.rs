@@ -134,11 +134,21 @@ impl<'a> OutageEvidence<'a> {
         faults.filter(move |it| it.bursts == 0 && lasted(it) && it.heal_requested.is_some_and(|at| self.covers(at)))
     }
 
-    /// Returns the start and the end of each time from `since` to `to` in which no fault was active. Nobody waited for a heal then.
-    /// A flap is active between its bursts too.
-    pub(super) fn pauses_between_faults(&self, since: Nanos, to: Nanos) -> Vec<Boundary> {
+    /// Returns the start and the end of each pause between two faults from `since` until `next`. The later fault may have caused
+    /// `next`, which then explains nothing before that fault. A flap is active between its bursts too.
+    pub(super) fn pauses_between_faults(&self, since: Nanos, next: &Boundary) -> Vec<Boundary> {
+        let to = next.at;
+        // Nobody waited for the heal of a fault that outlasts the outage. But such a fault can have caused an election.
+        let may_be_cause = |it: &&FaultWindow| {
+            it.heal_requested
+                .or(it.ended())
+                .is_some_and(|at| at <= self.evidence_until)
+                || self.fault.parent.as_ref() == Some(&it.id)
+                || (next.kind != StageKind::Fault && start(it) >= start(self.fault))
+        };
         let faults = self.systems().flat_map(|it| self.history.faults_of(&it.name));
-        let mut faults = Vec::from_iter(faults.filter(|it| it.effective.is_some() && start(it) < to));
+        let begun = faults.filter(|it| it.effective.is_some() && start(it) < to);
+        let mut faults = Vec::from_iter(begun.filter(may_be_cause));
         faults.sort_by_key(|it| start(it));
         let (mut found, mut active_until, mut last_ended) = (Vec::new(), since, None);
         for fault in faults {

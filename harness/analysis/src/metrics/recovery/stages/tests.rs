@@ -366,6 +366,20 @@ fn time_between_two_faults_is_not_a_wait_for_a_heal() {
 }
 
 #[test]
+fn fault_in_the_background_does_not_fill_the_time_between_two_others() {
+    let faults = [(4000, 12_000), (5000, 6000), (8500, 9000)];
+    let verdict = verdict_after(&faults, Vec::new(), "send.unexplained_stage < 1s");
+    assert_eq!(verdict, BudgetVerdict::Fail);
+}
+
+#[test]
+fn election_after_a_later_fault_does_not_explain_the_time_before_that_fault() {
+    let elected = vec![line(9000, "n3", Election)];
+    let verdict = verdict_after(&[(5000, 6000), (8500, 12_000)], elected, "send.unexplained_stage < 1s");
+    assert_eq!(verdict, BudgetVerdict::Fail);
+}
+
+#[test]
 fn wait_for_a_heal_may_be_backoff_if_another_node_was_up() {
     let verdicts = [Vec::new(), vec![start(0, "spare")]].map(|it| verdict_with(it, "send.backoff_stage < 1s"));
     assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
