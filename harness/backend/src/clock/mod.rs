@@ -50,7 +50,8 @@ pub trait WallClocks: Send + Sync {
 
     /// Returns whether a server among `pids`, the processes of `node`, has read its wall clock since an earlier call with
     /// this `watch` found it. A server is a process with a socket on one of the node's ports, so a wrapper script or a
-    /// helper does not count. If the node has no port, any TCP or UDP socket counts. Blocks briefly.
+    /// helper does not count. If the node has no port, the server is its first process, if that has a TCP or UDP socket.
+    /// Blocks briefly.
     ///
     /// # Errors
     /// Fails if the node has no clock of its own or a server's memory may not be read.
@@ -133,7 +134,12 @@ impl WallClocks for FakeTime {
                 return Ok(true);
             }
         }
-        let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
+        // A worker's helpers may have sockets too, and no port tells them apart.
+        let candidates = match ports.is_empty() {
+            true => Vec::from_iter(readers::oldest(pids)),
+            false => pids.to_vec(),
+        };
+        let new = candidates.into_iter().filter(|pid| !watch.servers.contains_key(pid));
         let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
         if !new.is_empty() {
             // The library also reads the file when a program starts, so only a later version counts.

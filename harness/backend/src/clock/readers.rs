@@ -37,6 +37,16 @@ pub(super) fn serves(pid: u32, ports: &[u16]) -> bool {
         .any(|(inode, local)| own.contains(&inode) && (ports.is_empty() || ports.contains(&local.port())))
 }
 
+/// Returns the process among `pids` that started first.
+pub(super) fn oldest(pids: &[u32]) -> Option<u32> {
+    let stats = pids
+        .iter()
+        .filter_map(|pid| Process::new(pid.cast_signed()).ok()?.stat().ok());
+    // A parent and its child can start within one tick of the clock.
+    let first = stats.min_by_key(|it| (it.starttime, pids.contains(&it.ppid.cast_unsigned())))?;
+    Some(first.pid.cast_unsigned())
+}
+
 /// Returns the newest version in the memory of `library` in process `pid`, or `None` if there is none or it has exited.
 pub(super) fn version_read(pid: u32, library: &Path) -> io::Result<Option<u32>> {
     let opened = Process::new(pid.cast_signed()).and_then(|process| Ok((process.maps()?.0, process.mem()?)));

@@ -53,7 +53,7 @@ pub(super) fn confirm_reads(fault: &FaultContext, unread: &Unread) -> String {
             Some(Some(error)) => format!("may have had no effect on {node}: {error}"),
             Some(None) => format!(
                 "had no effect on {node}, which did not read its wall clock through the C library in a process \
-                     that serves its ports or, on a worker, has a network socket"
+                     that serves its ports (on a worker, in its first process, which needs a network socket)"
             ),
         };
         fault.record_inconclusive(&problem);
