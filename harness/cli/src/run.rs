@@ -381,7 +381,16 @@ async fn run_batch(
     mut catalogue: Option<Catalogue>,
     remote: Option<Connection>,
 ) -> Ended {
-    for shard in &args.merge {
+    for (index, shard) in args.merge.iter().enumerate() {
+        let shown = shard.display();
+        if !shard.is_dir() {
+            return fail(
+                Exit::Usage,
+                format!("{shown} is not a directory; name the `--out` of each shard"),
+            );
+        } else if args.merge[..index].contains(shard) {
+            return fail(Exit::Usage, format!("{shown} is named twice; name each shard once"));
+        }
         scheduler::check_requested(shard, &jobs)?;
     }
     let root = batch::directory(args.out.as_deref(), "batch")?;

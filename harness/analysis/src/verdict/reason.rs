@@ -33,6 +33,8 @@ pub enum Cause {
     InvalidRun,
     /// Stored messages are lost, which the guarantee allows and no budget limits. A batch does not repeat the run.
     UnlimitedLoss,
+    /// An admin operation did not end as expected within its timeout. It may hang, so a batch does not repeat the run.
+    OperationTimedOut,
     /// The host was overloaded, which may explain every reason after this one.
     HostOverloaded,
     /// A node did not start or stop in time, or was not ready at the end. It may hang, so a batch does not repeat the run.
@@ -96,6 +98,7 @@ impl Cause {
             Self::StopUnconfirmed    => (Exit::Inconclusive, Answers,   Unrelated),
             Self::InvalidRun         => (Exit::Inconclusive, WholeLoad, Unrelated),
             Self::UnlimitedLoss      => (Exit::Inconclusive, WholeLoad, Unrelated),
+            Self::OperationTimedOut  => (Exit::Inconclusive, Harness,   Unrelated),
             Self::HostOverloaded     => (Exit::Inconclusive, WholeLoad, Blamed),
             Self::NodeTimedOut       => (Exit::Inconclusive, WholeLoad, MayExplain),
             Self::NotReadBack        => (Exit::Inconclusive, WholeLoad, MayExplain),

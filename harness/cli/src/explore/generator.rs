@@ -185,6 +185,10 @@ impl Generator {
                         continue;
                     };
                     let fault = &plan.steps[0].fault;
+                    // No client connects to a worker.
+                    if fault.plane() == Some(Plane::Client) && system.command().is_some_and(|it| it.is_worker()) {
+                        continue;
+                    }
                     // Nodes that elect a leader talk to each other.
                     if fault.plane() == Some(Plane::Peer) && (dependency.is_some() || !with_leader.contains(name)) {
                         let (from, to) = (name.to_owned(), dependency.map_or(name, String::as_str).to_owned());

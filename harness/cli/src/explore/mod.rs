@@ -79,8 +79,8 @@ pub(crate) fn main(args: &Args) -> Ended {
             let path = scenarios::find(name).unwrap_or_else(|| name.into());
             let loaded = scenarios::load_variant(&path, scenario::SCALED, args.system.as_deref())?;
             let mut base = Schedule::of_scenario(&loaded);
-            if let Ok(system) = scenario::load(source.as_ref()) {
-                base.add_sweep_and_loss_budgets(Schedule::of_scenario(&system));
+            if args.system.is_some() {
+                base.add_sweep_and_loss_budgets(Schedule::of_system(source)?);
             }
             base
         }

@@ -161,7 +161,7 @@ impl Schedule {
         }
     }
 
-    /// Takes over what a scenario that is named by `--system` sets for a search, beyond its system, load and fault model.
+    /// Takes over what the preset or scenario that is named by `--system` sets for a search, beyond its system, load and fault model.
     pub(super) fn add_sweep_and_loss_budgets(&mut self, system: Self) {
         self.grid = system.grid.into_iter().chain(self.grid.clone()).collect();
         let budgets = |it: &Value| it["expect"]["slo"].as_array().cloned().unwrap_or_default();

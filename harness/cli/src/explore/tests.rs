@@ -119,6 +119,26 @@ fn fault_on_a_dependency_lasts_as_long_as_its_own_model_allows() {
 }
 
 #[test]
+fn clients_of_a_worker_get_no_faults() {
+    let file = "version: 2
+name: x
+description: A front and a worker.
+system: { kind: command, nodes: 1, command: [sleep, '{port:client}'], ready: { tcp: client }, client: http }
+systems: { worker: { kind: command, nodes: 1, command: [sleep, '9'], ready: { log: working } } }
+load: [{ request: {}, rate: 20/s }]";
+    let mut base = Schedule::of_scenario(&scenario::read("x.yaml", file).unwrap());
+    base.is_local = false;
+    let mut generator = Generator::new(&base, "process", &BTreeSet::new()).unwrap();
+    let all = Vec::from_iter((0..40).map(|seed| generator.draw(seed, 3)));
+    let steps = all.iter().flat_map(Schedule::steps);
+    let hit = steps.filter(|it| it["reset"]["plane"] == "client");
+    assert_eq!(
+        BTreeSet::from_iter(hit.map(|it| it["system"].as_str())),
+        [Some("main")].into()
+    );
+}
+
+#[test]
 fn progress_is_demanded_of_a_load_that_the_steady_state_leaves_out() {
     let base = base("progress_within: 10s").with("steady_state", json!({ "require": ["deliver.p99 < 1s"] }));
     let schedule = Generator::new(&base, "sim", &["main".to_owned()].into())

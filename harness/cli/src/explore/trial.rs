@@ -262,9 +262,9 @@ mod tests {
     }
 
     #[test]
-    fn run_that_lost_stored_messages_is_not_repeated() {
+    fn run_that_lost_stored_messages_or_whose_operation_timed_out_is_not_repeated() {
         use firedrill_analysis::verdict::{Cause, Reason, RunResult};
-        let replaceable = [Cause::UnlimitedLoss, Cause::GeneratorLagged].map(|cause| {
+        let replaceable = [Cause::UnlimitedLoss, Cause::OperationTimedOut, Cause::GeneratorLagged].map(|cause| {
             let mut result = Box::<RunResult>::default();
             result.reasons.push(Reason {
                 cause,
@@ -277,7 +277,7 @@ mod tests {
             };
             run.may_be_replaced()
         });
-        assert_eq!(replaceable, [false, true]);
+        assert_eq!(replaceable, [false, false, true]);
     }
 
     #[test]

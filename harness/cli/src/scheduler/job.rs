@@ -110,12 +110,13 @@ pub(super) fn exit_of(ended: &RunEnded) -> Exit {
     code.and_then(Exit::from_code).unwrap_or(Exit::Internal)
 }
 
-fn may_hang(result: &RunResult) -> bool {
+fn may_hang_or_lose_data(result: &RunResult) -> bool {
+    use Cause::{NodeTimedOut, NotReadBack, OperationTimedOut, UnlimitedLoss};
     let mut causes = result.reasons.iter().map(|it| it.cause);
-    causes.any(|it| matches!(it, Cause::NodeTimedOut | Cause::NotReadBack))
+    causes.any(|it| matches!(it, NodeTimedOut | OperationTimedOut | NotReadBack | UnlimitedLoss))
 }
 
-/// Returns whether an admin operation was not seen to end, for example because it was not accepted or timed out.
+/// Returns whether an admin operation was not seen to end, for example because it was not accepted.
 fn has_unfinished_operation(result: &RunResult) -> bool {
     let is_operation = |kind: &str| firedrill_fault::find(kind).is_some_and(|it| it.group == FaultGroup::Migration);
     let mut faults = result.faults.iter();
@@ -181,7 +182,7 @@ impl Outcome {
         let crash_or_hang = match result.exit() {
             Exit::Internal if !result.exits.is_empty() => Some(Exit::Internal),
             Exit::HealFailed => Some(Exit::HealFailed),
-            _ => may_hang(result).then_some(Exit::Inconclusive),
+            _ => may_hang_or_lose_data(result).then_some(Exit::Inconclusive),
         };
         let exit = result
             .completed()
@@ -245,9 +246,8 @@ impl Outcome {
         };
         self.exit != Exit::Pass
             && (!result.exits.is_empty()
-                || may_hang(result)
+                || may_hang_or_lose_data(result)
                 || has_unfinished_operation(result)
-                || result.reasons.iter().any(|it| it.cause == Cause::UnlimitedLoss)
                 || result.rows.iter().any(|row| row.is_summary() && is_stuck(row)))
     }
 

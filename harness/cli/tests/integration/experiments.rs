@@ -375,6 +375,33 @@ pub(super) fn search_of_a_scenario_keeps_what_the_file_of_its_system_demands() {
     }
 }
 
+pub(super) fn search_of_a_scenario_keeps_the_loss_budget_of_a_preset_file() {
+    let bench = bench();
+    let drill = "system: { preset: chat }\nsteps: []\nexpect: { slo: [send.p50 < 10s] }";
+    bench.write(
+        "drill.yaml",
+        format!("version: 2\nname: drill\ndescription: X.\n{drill}"),
+    );
+    // No run can meet this budget.
+    bench.write(
+        "preset.yaml",
+        "description: Ours.
+system: { kind: messaging, nodes: 1, shards: 1 }
+load: [{ send: { users: 4, devices: 1 }, rate: 20/s }]
+steady_state: { for: 1s, require: [send.success >= 99%] }
+settle: { stable_for: 1s }
+expect: { checks: [phantom], slo: [send.lost < 0] }",
+    );
+    let search = [
+        "explore",
+        "drill.yaml",
+        "--system=preset.yaml",
+        "--runs=1",
+        "--faults=1",
+    ];
+    assert_output(&bench.output(&search), 6, &["send.lost < 0"]);
+}
+
 pub(super) fn shed_load_does_not_excuse_a_loss() {
     let bench = bench();
     let yaml = single_node().replace("checks: all", "checks: [phantom], slo: [deliver.lost < 1]");

@@ -63,6 +63,7 @@ fn untimed_tests() -> Vec<UntimedTest> {
         resume_keeps_a_timeout_and_the_failure_of_a_killed_run,
         resume_keeps_a_crash_at_the_start,
         search_of_a_scenario_keeps_what_the_file_of_its_system_demands,
+        search_of_a_scenario_keeps_the_loss_budget_of_a_preset_file,
         shed_load_does_not_excuse_a_loss,
         resumed_search_keeps_a_violation_in_a_schedule_that_it_no_longer_draws,
         search_does_not_repeat_a_control_whose_node_crashes_or_hangs_at_its_start,

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use firedrill_core::{
     base::{Nanos, boxed},
-    history::{Event, FaultChange, FaultEffects, FaultEvent, MigrationChange, MigrationEnd, ProgressCounts},
+    history::{
+        Event, FaultChange, FaultEffects, FaultEvent, HarnessKind, MigrationChange, MigrationEnd, ProgressCounts,
+    },
 };
 use firedrill_system::{AdminOperation, BackupApi, SystemError, cluster_move_backup_id};
 use tokio::task::JoinHandle;
@@ -58,6 +60,11 @@ impl Injector for OperationPlan {
         op.checkpoints.write(&self.work).await?;
         let ended = self.supervise(&op, &mut seen).await;
         let end = ended.as_ref().map(|ended| ended.end);
+        if !end.is_ok_and(|it| self.expected_outcome.allows(it)) && fault.clock().now() >= op.deadline {
+            let (id, timeout) = (fault.id(), self.timeout);
+            let text = format!("{id} did not end as expected within its timeout of {timeout:?}");
+            fault.nodes().note(HarnessKind::OperationTimedOut, text);
+        }
         if !matches!(end, Ok(MigrationEnd::Completed | MigrationEnd::Aborted)) {
             self.restart_stopped_nodes(&op).await;
         }

@@ -263,10 +263,12 @@ pub(super) fn worker_that_exits_with_status_0_is_reported_and_may_be_restarted()
 }
 
 pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
+    let helper = "exec 3<>/dev/udp/127.0.0.1/9; while sleep 0.1; do : $EPOCHSECONDS; done";
     // Without a socket, the shell could be a wrapper around the real worker.
     for (connect, code, reason) in [
         ("exec 3<>/dev/udp/127.0.0.1/9", 0, None),
         (":", 5, Some("did not read its wall clock")),
+        (&format!("({helper}) & :"), 5, Some("did not read its wall clock")),
     ] {
         let skew = json!({ "target": "worker.n1", "offset": "1h" });
         let steps = json!([{ "at": "0s", "clock_skew": skew, "heal_after": "2s" }]);
@@ -276,6 +278,17 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
             json!({ "kind": "command", "nodes": 1, "command": ["bash", "-c", script], "ready": { "log": "working" } });
         assert_output(&run(&Bench::new(), &scenario), code, reason.as_slice());
     }
+}
+
+pub(super) fn operation_that_times_out_has_its_own_cause() {
+    let timed_out = ["sleep 100", "exit 1"].map(|script| {
+        let exec = json!({ "on": "db.n1", "command": ["sh", "-c", script], "timeout": "2s" });
+        let (bench, steps) = (Bench::new(), json!([{ "at": "0s", "exec": exec }]));
+        let output = run(&bench, &scenario("{db.n1.address:client}", steps));
+        assert_output(&output, 5, &["was expected to end as completed"]);
+        bench.read("out/run.json").contains("operation-timed-out")
+    });
+    assert_eq!(timed_out, [true, false]);
 }
 
 pub(super) fn worker_that_does_not_work_again_never_passes() {

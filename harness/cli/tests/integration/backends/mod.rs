@@ -219,6 +219,7 @@ pub(crate) fn tests() -> Vec<Test> {
         worker_that_exits_with_status_0_is_reported_and_may_be_restarted,
         worker_that_does_not_work_again_never_passes,
         worker_whose_port_has_closed_never_passes,
+        operation_that_times_out_has_its_own_cause,
         load_on_a_dependency_does_not_show_that_a_fault_reached_the_application,
         health_gate_of_a_dependency_judges_by_the_load_of_the_application,
         two_reply_drops_on_one_link_are_inconclusive,

@@ -814,6 +814,8 @@ pub enum HarnessKind {
     Interrupted,
     /// The harness had an internal failure.
     Failure,
+    /// An admin operation did not end as expected within its timeout.
+    OperationTimedOut,
 }
 
 /// One request to a node that was out of service. It is not part of the load.
