@@ -106,7 +106,11 @@ pub(super) fn merge_passes_only_with_every_shard() {
     run(&bench, &[SWEEP, "--shard=2/2", "--out=two"], 6, &["1 run, exit 6"]);
     run(&bench, &[SWEEP, "--merge", "one", "two"], 6, &["fault +6.00 s"]);
     run(&bench, &[SWEEP, "--merge", "one"], 5, &["1 of the 2 runs"]);
-    run(&bench, &[SWEEP, "--merge", "one", "one"], 2, &["in two shards"]);
+    run(&bench, &[SWEEP, "--merge", "one", "./one"], 2, &["in two shards"]);
+    for (second, error) in [("one", "named twice"), ("tow", "not a directory")] {
+        run(&bench, &[SWEEP, "--merge", "one", second, "--out=typo"], 2, &[error]);
+        assert!(!bench.path("typo").exists());
+    }
     run(
         &bench,
         &["--set=steps[0].heal_after=1s", "--merge", "one", "two"],
