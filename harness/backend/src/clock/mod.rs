@@ -50,8 +50,8 @@ pub trait WallClocks: Send + Sync {
 
     /// Returns whether a server among `pids`, the processes of `node`, has read its wall clock since an earlier call with
     /// this `watch` found it. A server is a process with a socket on one of the node's ports, so a wrapper script or a
-    /// helper does not count. If the node has no port, the server is its first process, if that has a TCP or UDP socket.
-    /// Blocks briefly.
+    /// helper does not count. On a worker, no port shows which process does the work. So each process with a TCP or UDP
+    /// socket must have read the clock, and the worker's first process must be one of them. Blocks briefly.
     ///
     /// # Errors
     /// Fails if the node has no clock of its own or a server's memory may not be read.
@@ -128,18 +128,22 @@ impl WallClocks for FakeTime {
     fn was_read(&self, node: &str, pids: &[u32], watch: &mut ClockWatch) -> Result<bool, BackendError> {
         let ports = self.with(node, |clock| Ok(clock.ports.clone()))?;
         watch.servers.retain(|pid, _| pids.contains(pid));
+        let mut have_read = Vec::new();
         for (pid, first) in &watch.servers {
             let version = readers::version_read(*pid, &self.library());
             if version.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))? >= Some(*first) {
-                return Ok(true);
+                have_read.push(*pid);
             }
         }
-        // A worker's helpers may have sockets too, and no port tells them apart.
-        let candidates = match ports.is_empty() {
-            true => Vec::from_iter(readers::oldest(pids)),
-            false => pids.to_vec(),
+        let is_confirmed = if ports.is_empty() {
+            have_read.len() == watch.servers.len() && readers::oldest(pids).is_some_and(|pid| have_read.contains(&pid))
+        } else {
+            !have_read.is_empty()
         };
-        let new = candidates.into_iter().filter(|pid| !watch.servers.contains_key(pid));
+        if is_confirmed {
+            return Ok(true);
+        }
+        let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
         let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
         if !new.is_empty() {
             // The library also reads the file when a program starts, so only a later version counts.

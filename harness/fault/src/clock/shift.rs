@@ -53,7 +53,8 @@ pub(super) fn confirm_reads(fault: &FaultContext, unread: &Unread) -> String {
             Some(Some(error)) => format!("may have had no effect on {node}: {error}"),
             Some(None) => format!(
                 "had no effect on {node}, which did not read its wall clock through the C library in a process \
-                     that serves its ports (on a worker, in its first process, which needs a network socket)"
+                     that serves its ports (on a worker, in its first process, which needs a network socket, and in \
+                     each other process that has one)"
             ),
         };
         fault.record_inconclusive(&problem);

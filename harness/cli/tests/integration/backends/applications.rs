@@ -269,6 +269,12 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
         ("exec 3<>/dev/udp/127.0.0.1/9", 0, None),
         (":", 5, Some("did not read its wall clock")),
         (&format!("({helper}) & :"), 5, Some("did not read its wall clock")),
+        // The shell reads the clock, but its child, which may be the real worker, never does.
+        (
+            "exec 3<>/dev/udp/127.0.0.1/9; sleep 100 & :",
+            5,
+            Some("did not read its wall clock"),
+        ),
     ] {
         let skew = json!({ "target": "worker.n1", "offset": "1h" });
         let steps = json!([{ "at": "0s", "clock_skew": skew, "heal_after": "2s" }]);
