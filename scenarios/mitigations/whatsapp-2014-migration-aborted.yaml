@@ -2,11 +2,11 @@
 version: 2
 name: whatsapp-2014-migration-aborted
 description: >-
-  The migration of whatsapp-2014-migration, aborted while the first replica is catching up. The old servers serve
+  The migration of whatsapp-2014-migration for all shards, aborted after a third of the replicas. The shards serve
   throughout, and users are unaffected.
 scope:
   covered:
-    - the partial move is undone, and the source never stops serving
+    - a move that is under way is undone, and the finished moves stay in place
   not_covered:
     - an operator that detects user impact by itself
 seed: 20140222
@@ -32,10 +32,10 @@ steady_state:
 steps:
   - at: 0s
     migrate:
-      shards: [0]
+      shards: [0, 1, 2, 3]
       to: { nodes: [n4, n5, n6] }
-      throttle: { bytes_per_second: 32768 }
-      interrupt: { at: catch_up, with: abort }
+      throttle: { bytes_per_second: 262144 }
+      interrupt: { at: 33%, with: abort }
       expect_outcome: aborted
       timeout: 25s
 settle: { stable_for: 2s, timeout: 15s }

@@ -11,7 +11,8 @@ load:
     rate: 40/s
     retry: { attempts: 5, base: 20ms, cap: 1s }
     timeout: 2s
-    probe: 50/s
+    # The migration can end within 100 ms, and a verdict needs 20 operations within that time.
+    probe: 200/s
 steady_state: { for: 3s, timeout: 20s, require: ["send.success >= 99%", "send.p99 < 1s"] }
 steps:
   - at: 5s
