@@ -58,8 +58,7 @@ expect:
     - send.worst_gap > 25s
     # The last users are admitted at the end of the ramp.
     - send[fault:1-until_repaired].sessions_back > 11s
-    # There is no second dip. Without the low limit, sends are down for over 4 s when all users log in again.
-    - send[fault:5-restart_clients].downtime < 100ms
-    - send[fault:6-load].downtime < 100ms
+    # All users have been back for seconds when they log in again. Without the low limit, the dip exceeds 10 %.
+    - send.second_dip < 1%
     - deliver.drained < 5s
   checks: all

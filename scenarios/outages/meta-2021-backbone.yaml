@@ -116,8 +116,7 @@ profiles:
       expect.recovery:
         - send.worst_gap > 25s
         - send[fault:1-until_repaired].sessions_back > 11s
-        - send[fault:5-restart_clients].downtime < 100ms
-        - send[fault:6-load].downtime < 100ms
+        - send.second_dip < 1%
         - deliver.drained < 5s
   documented:
     description: >-
