@@ -88,6 +88,8 @@ struct NodeClock {
 pub struct ClockWatch {
     /// The node's server processes, each with the first version of the offset file that counts as evidence.
     servers: BTreeMap<u32, u32>,
+    /// All of the node's processes at the previous call.
+    pids: Vec<u32>,
 }
 
 impl WallClocks for FakeTime {
@@ -135,16 +137,19 @@ impl WallClocks for FakeTime {
                 have_read.push(*pid);
             }
         }
+        let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
+        let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
+        let earlier = std::mem::replace(&mut watch.pids, pids.to_vec());
         let is_confirmed = if ports.is_empty() {
-            have_read.len() == watch.servers.len() && readers::oldest(pids).is_some_and(|pid| have_read.contains(&pid))
+            // A process that has only just started is not awaited, or a script's short commands would never let this end.
+            let all_have_read = have_read.len() == watch.servers.len() && !new.iter().any(|pid| earlier.contains(pid));
+            all_have_read && readers::oldest(pids).is_some_and(|pid| have_read.contains(&pid))
         } else {
             !have_read.is_empty()
         };
         if is_confirmed {
             return Ok(true);
         }
-        let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
-        let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
         if !new.is_empty() {
             // The library also reads the file when a program starts, so only a later version counts.
             let version = self.with(node, |clock| clock.write().map(|()| clock.version))?;
