@@ -28,6 +28,10 @@ const HEADER: f64 = 106.0;
 const PLOT: f64 = 170.0;
 /// Height of the time axis and the legend below a plot.
 const FOOTER: f64 = 58.0;
+/// Height of each further row of the legend.
+const LEGEND_ROW: f64 = 18.0;
+/// The legend ends before the caption of the time axis.
+const LEGEND_END: f64 = RIGHT - 150.0;
 /// Height of a heading.
 const HEADING: f64 = 22.0;
 /// Buckets are merged down to this many points per line, which evens out random arrivals.
@@ -47,7 +51,7 @@ pub(crate) fn render(analysis: &RunAnalysis) -> Result<Vec<u8>, RenderError> {
     let mut panels = Vec::new();
     for system in &timeline.systems {
         let panel = panel(&timeline, system, time, height);
-        height = panel.bottom + FOOTER;
+        height = panel.bottom + FOOTER + panel.outage_key.1;
         panels.push(panel);
     }
     let incident = (!timeline.incident.bars.is_empty()).then(|| place(&timeline.incident, time, height + HEADING));
@@ -102,15 +106,15 @@ struct Panel<'a> {
     outages: Vec<(f64, f64)>,
     recovered: Vec<f64>,
     lines: Vec<Line<'a>>,
-    /// X coordinate of the legend after the classes.
-    legend_x: f64,
+    offered_key: (f64, f64),
+    outage_key: (f64, f64),
 }
 
 #[derive(Serialize)]
 struct Line<'a> {
     /// The class, with its peak if that exceeds the scale.
     label: String,
-    label_x: f64,
+    key: (f64, f64),
     colour: &'a str,
     ok: String,
     offered: String,
@@ -145,18 +149,16 @@ fn panel<'a>(timeline: &Timeline, system: &'a SystemTimeline, time: TimeAxis, mu
         let points = points.map(|(at, rate)| format!("{},{}", time.x(at), y(rate)));
         points.collect::<Vec<_>>().join(" ")
     };
-    let mut legend_x = LEFT;
+    let mut legend = Legend { x: LEFT, y: 0.0 };
     let mut lines = Vec::new();
     for class in classes {
         let label = match peak(&class.ok) {
             peak if peak > highest => format!("{} (peak {peak:.0}/s)", class.name),
             _ => class.name.to_owned(),
         };
-        let label_x = legend_x;
-        legend_x += text_width(&label) + 38.0;
         lines.push(Line {
+            key: legend.place(&label),
             label,
-            label_x,
             colour: &class.colour,
             ok: path(&class.ok),
             offered: path(&class.offered),
@@ -174,7 +176,27 @@ fn panel<'a>(timeline: &Timeline, system: &'a SystemTimeline, time: TimeAxis, mu
         outages: system.outages.iter().map(|it| time.span(*it)).collect(),
         recovered: system.recovered.iter().map(|at| time.x(*at)).collect(),
         lines,
-        legend_x,
+        offered_key: legend.place("offered load"),
+        outage_key: legend.place("outage"),
+    }
+}
+
+/// The place of a legend's next entry. `y` is relative to the first row.
+struct Legend {
+    x: f64,
+    y: f64,
+}
+
+impl Legend {
+    /// Returns the place of an entry, which is in a new row if the current row is full.
+    fn place(&mut self, label: &str) -> (f64, f64) {
+        let width = 21.0 + text_width(label);
+        if self.x > LEFT && self.x + width > LEGEND_END {
+            (self.x, self.y) = (LEFT, self.y + LEGEND_ROW);
+        }
+        let place = (self.x, self.y);
+        self.x += width + 17.0;
+        place
     }
 }
 
@@ -192,4 +214,24 @@ fn rates(timeline: &Timeline, system: &SystemTimeline, counts: &[u64]) -> Vec<(f
         )
     };
     counts.chunks_exact(merged as usize).enumerate().map(point).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn legend_wraps_before_the_caption_of_the_time_axis() {
+        let mut legend = Legend { x: LEFT, y: 0.0 };
+        let labels = [
+            "send (peak 400/s)",
+            "deliver (peak 400/s)",
+            "login (peak 400/s)",
+            "offered load",
+            "outage",
+        ];
+        let rows = labels.map(|label| legend.place(label).1);
+        assert_eq!(rows, [0.0, 0.0, 0.0, 0.0, 0.0]);
+        assert_eq!(legend.place("presence"), (LEFT, LEGEND_ROW));
+    }
 }
