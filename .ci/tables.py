@@ -11,8 +11,11 @@ import collections
 import json
 import pathlib
 import re
-import statistics
 import sys
+
+sys.dont_write_bytecode = True
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "scenarios/systems"))
+from results_page import spread  # noqa: E402
 
 METRIC = re.compile(r"(?P<class>\w+)(?:\[(?P<selectors>[^]]+)\])?\.(?P<name>\w+)")
 RATIOS = {"success", "users_within_slo", "second_dip", "goodput"}
@@ -52,14 +55,7 @@ def summarise(runs, metric):
     if (seeds := len({run["seed"] for run in runs})) < RUNS_MIN:
         sys.exit(f"{runs[0]['scenario']} has {seeds} seeds; run it with --repeat {RUNS_MIN}")
     scale, decimals, unit = (100, 1, " %") if metric["name"] in RATIOS else (1, 0, "") if metric["name"] in COUNTS else (0.001, 2, " s")
-    figures = [measure(run, metric) for run in runs]
-    words = collections.Counter(value for value, _ in figures if isinstance(value, str))
-    parts = [f"{count} {word}" for word, count in words.items()]
-    if numbers := [(value * scale, bound * scale) for value, bound in figures if not isinstance(value, str)]:
-        values, bounds = zip(*numbers)
-        median, low, high, bound = (f"{it:.{decimals}f}" for it in (statistics.median(values), min(values), max(values), max(bounds)))
-        parts.insert(0, f"{median}{unit}" + f" ({low} to {high})" * (low != high) + f" ± {bound}" * (float(bound) > 0))
-    return ", ".join(parts)
+    return spread([measure(run, metric) for run in runs], scale, decimals, unit)
 
 
 def fill(page, runs):

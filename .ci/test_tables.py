@@ -4,6 +4,8 @@ import json
 import subprocess
 from pathlib import Path
 
+from tables import METRIC, measure
+
 SCRIPT = Path(__file__).with_name("tables.py")
 PAGE = """\
 | | `outage` | `other` |
@@ -42,3 +44,10 @@ def test_four_seeds_are_refused(tmp_path):
 
 def test_inconclusive_runs_are_refused(tmp_path):
     assert fill(tmp_path, [1000] * 5, exit_code=5) == (1, PAGE)
+
+
+def test_selectors_choose_the_system_and_the_group():
+    places = [("main", "all"), ("db", "all"), ("main", "zone:a"), ("db", "zone:a")]
+    rows = [{"system": system, "class": "put", "group": group, "fault": "run", "downtime_ms": n} for n, (system, group) in enumerate(places)]
+    names = ["put.downtime", "put[system:db].downtime", "put[zone:a].downtime", "put[system:db,zone:a].downtime"]
+    assert [measure({"recovery": rows}, METRIC.fullmatch(name))[0] for name in names] == [0, 1, 2, 3]

@@ -15,8 +15,12 @@ import shlex
 import shutil
 import subprocess
 import sys
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+
+import psutil
+import yaml
 
 sys.dont_write_bytecode = True
 from results_page import VERDICTS, agrees, load, page  # noqa: E402
@@ -34,9 +38,13 @@ SYSTEMS = {
     "ejabberd": (None, {"kill": 3}),
     "mosquitto": ("mosquitto -h", {"kill": 3}),
     "rabbitmq-mqtt": ("rabbitmqctl version", {"kill": 3}),
+    "valkey-cluster": ("valkey-server --version", {}),
+    "pgbouncer": ("pgbouncer --version", {}),
+    "haproxy": ("haproxy -v", {}),
 }
 # The systems whose users hold sessions, with their protocol.
 SESSIONS = {"ejabberd": "xmpp", "mosquitto": "mqtt", "rabbitmq-mqtt": "mqtt"}
+ETCD_COMMAND = yaml.safe_load((HERE.parent / "presets/etcd.yaml").read_text())["system"]["command"]
 FAULTS = ["none", "kill", "freeze", "partition", "power-loss", "rolling-restart"]
 OUTAGES = ["whatsapp-2014-vlan", "whatsapp-2014-migration", "whatsapp-2017-bad-update", "meta-2021-backbone", "telegram-2014-surge"]
 MIGRATIONS = ["etcd-upgrade", "etcd-replace-member", "ejabberd-remove-node", "ejabberd-replace-node", "ejabberd-rolling-restart"]
@@ -48,7 +56,41 @@ LOSSES = {
     "mongodb-w1-rollback": "mongodb-majority",
     "patroni-async-partition": "patroni-sync-partition",
 }
+# The other scenarios whose times the systems' pages discuss, each with its exit code.
+OTHERS = {
+    "ejabberd-offline-delivery": 0,
+    "ejabberd-node-stop": 0,
+    "valkey-cluster-quick-restart": 7,
+    "valkey-cluster-leader-kill": 0,
+    "valkey-cluster-migrate-slot": 0,
+    "pgbouncer-quick-restart": 6,
+    "pgbouncer-quick-retry": 0,
+    "pgbouncer-moved-name": 0,
+    "haproxy-leader-kill": 0,
+}
+# The systems on which an outage of the catalogue shows something. After a colon follows a key of VARIANTS.
+CATALOGUE = {
+    "github-2018-partition": ["patroni", "patroni:async"],
+    "cloudflare-2020-partial-partition": ["etcd", "etcd:no-pre-vote"],
+    "roblox-2021-slow-leader": ["etcd"],
+    "slack-2021-packet-loss": ["etcd"],
+    "aws-2025-empty-dns": ["etcd"],
+    "kakao-2022-power-loss": ["etcd", "nats", "nats:sync-always", "postgres", "postgres:no-sync"],
+    "matrix-2025-wrong-wipe": ["etcd", "valkey", "valkey:three-copies"],
+    "discord-2017-frozen-node": ["ejabberd"],
+}
+VARIANTS = {
+    "async": {"env": {"SYNCHRONOUS_MODE": "false"}},
+    "no-pre-vote": {"command": [*ETCD_COMMAND, "--pre-vote=false"]},
+    "sync-always": {"env": {"JETSTREAM": "sync_interval: always"}},
+    "no-sync": {"env": {"SYNCHRONOUS_COMMIT": "off"}},
+    "three-copies": {"nodes": ["n1", "n2", "n3", "s1", "s2", "s3"]},
+}
 RUN_TIMEOUT_S = 600
+# With several jobs, a run starts when the host has been less busy than this for WATCH_S, or at the latest after RUN_TIMEOUT_S.
+BUSY_MAX = 0.45
+WATCH_S = 3
+ADMISSION = threading.Lock()
 
 
 @dataclasses.dataclass
@@ -114,39 +156,51 @@ def independent_sessions_scenario(system, out):
     return scenario | {"name": f"{system}-independent", "steps": steps}
 
 
-def crowded(system, outage, out):
-    """Writes a preset with 1,000 users, and returns its path. The surge multiplies the rate by 17."""
-    load = {"send": {"users": 1000}, "rate": "20/s" if "surge" in outage else "100/s", "probe": "10/s"}
-    path = out / "presets" / outage / f"{system}.yaml"
-    path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(json.dumps({"system": {"preset": system}, "load": [load]}))
-    return path
+def replay(section, system, outage, out, exits, variant="", load=None):
+    """Returns the cell that replays `outage` on a preset, changed by one of VARIANTS or with another load."""
+    what, preset = f"{outage}-{variant}" if variant else outage, system
+    if variant or load:
+        preset = out / "presets" / what / f"{system}.yaml"
+        preset.parent.mkdir(parents=True, exist_ok=True)
+        preset.write_text(json.dumps({"system": {"preset": system, **VARIANTS.get(variant, {})}} | ({"load": [load]} if load else {})))
+    return Cell(section, system, what, [HERE.parent / f"outages/{outage}.yaml", "--system", preset], exits)
 
 
 def cells(out):
     def shipped(section, name, exits=(0,)):
-        return Cell(section, name.split("-")[0], name, [HERE / f"{name}.yaml"], exits)
+        return Cell(section, max(filter(name.startswith, SYSTEMS), key=len), name, [HERE / f"{name}.yaml"], exits)
 
     # A violated check or loss budget is a result about the system, wherever no scenario states what to expect.
     for fault in FAULTS:
         exits = (0,) if fault == "none" else (0, 6, 7)
-        systems = [system for system, (_, lasts) in SYSTEMS.items() if fault in ("none", "kill") or "freeze" in lasts]
+        systems = [system for system, (_, lasts) in SYSTEMS.items() if "freeze" in lasts or (lasts and fault in ("none", "kill"))]
         yield from (Cell("faults", system, fault, fault_scenario(system, fault), exits) for system in systems)
     for loss, control in LOSSES.items():
         yield from (shipped("losses", loss, (7,)), shipped("losses", control))
     yield from (shipped("migrations", name) for name in MIGRATIONS)
-    for system in SYSTEMS:
+    yield from (shipped("others", name, (code,)) for name, code in OTHERS.items())
+    for system in (system for system, (_, lasts) in SYSTEMS.items() if lasts):
         scenario = independent_sessions_scenario(system, out) if system in SESSIONS else independent_scenario(system)
         yield Cell("independent", system, "independent", scenario)
     for system in ["nats", "rabbitmq"]:
-        for outage in OUTAGES:
-            yield Cell("outages", system, outage, [HERE.parent / f"outages/{outage}.yaml", "--system", system], (0, 7))
+        yield from (replay("outages", system, outage, out, (0, 7)) for outage in OUTAGES)
+    for outage, targets in CATALOGUE.items():
+        for system, _, variant in (target.partition(":") for target in targets):
+            yield replay("catalogue", system, outage, out, (0, 6, 7), variant)
     yield from (shipped("sessions", "ejabberd-2014-split", (7,)), shipped("sessions", "ejabberd-2014-restart"))
     for system in SESSIONS:
         for outage in OUTAGES:
             if "migration" not in outage and (system, outage) != ("mosquitto", "whatsapp-2014-vlan"):
-                arguments = [HERE.parent / f"outages/{outage}.yaml", "--system", crowded(system, outage, out)]
-                yield Cell("sessions", system, outage, arguments, (0, 6, 7))
+                # The surge multiplies the rate by 17.
+                load = {"send": {"users": 1000}, "rate": "20/s" if "surge" in outage else "100/s", "probe": "10/s"}
+                yield replay("sessions", system, outage, out, (0, 6, 7), load=load)
+
+
+def wait_for_room():
+    with ADMISSION:
+        for _ in range(RUN_TIMEOUT_S // WATCH_S):
+            if psutil.cpu_percent(WATCH_S) < 100 * BUSY_MAX:
+                return
 
 
 def run(args, cell, seed):
@@ -163,6 +217,8 @@ def run(args, cell, seed):
         if isinstance(scenario, dict):
             scenario = [directory.with_suffix(".yaml")]
             scenario[0].write_text(json.dumps(cell.scenario, indent=2))
+        if args.jobs > 1:
+            wait_for_room()
         began = time.monotonic()
         # SIGINT first, so that a run that is too slow still cleans up.
         limit = ["timeout", "--foreground", "--signal=INT", "--kill-after=30", str(RUN_TIMEOUT_S)]
@@ -189,7 +245,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("firedrill", help="the binary")
     parser.add_argument("out", type=pathlib.Path, help="gets the run directories, as CELL/SEED")
-    parser.add_argument("--jobs", type=int, default=1, help="runs at once")
+    parser.add_argument("--jobs", type=int, default=1, help="the most runs at once; a run starts only while the host has room")
     parser.add_argument("--seeds", type=int, default=5, help="runs of each cell; an independent client runs once. 0 only writes the page")
     parser.add_argument("--only", default="", metavar="REGEX", help="run only the cells that match, such as 'nats-(kill|freeze)'")
     parser.add_argument("--repeat-inconclusive", action="store_true", help="run those again; the page says how often that was done")
