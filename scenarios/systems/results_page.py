@@ -23,8 +23,11 @@ scenarios/systems/results.py target/dist/firedrill runs/systems --jobs {jobs}
 
 Times are those of writes, or of deliveries where users hold sessions. They are the median and range over the runs, with the largest
 error bound. [Time to recover](../recovery-time.md)
-ends when success and latency are back at the baseline; the longest gap is between two successful probes. Times and losses leave out
-inconclusive runs.
+ends when success and latency are back at the baseline. The longest gap is `worst_gap`: the longest time in which a shard, a node or a key
+had no success. Times and losses leave out inconclusive runs.
+
+`--repeat-disturbed` repeats each run that was inconclusive, or that ended as expected on a slow host. A row says how many inconclusive runs
+were repeated, and how many of its runs still had a slow host.
 """
 SECTIONS = {
     "faults": """Single faults
@@ -57,7 +60,8 @@ overlapping fault or a restart had ended.""",
 
 While the leader is killed, `etcdctl`, `valkey-cli`, `psql`, nats-py, pika or pymongo writes in a loop beside the load. On ejabberd and
 MQTT, slixmpp or paho-mqtt sends between users on all nodes, which are cut off from each other for 2.5 s; Mosquitto is frozen instead.
-The two longest gaps agree if they differ by no more than the sum of their bounds.""",
+The other client's longest gap between two successes is compared with firedrill's `time_to_first_success`. They agree if they differ by no more
+than the sum of their bounds. `worst_gap` can be longer, because it also counts one request that waits until the load's own timeout.""",
 }
 
 
@@ -69,10 +73,10 @@ def load(directory):
         return None
 
 
-def figure(run, metric):
-    """Returns a metric of the writes or deliveries over the whole run, and its bound. The metric may be None or a word such as `never`."""
+def figure(run, metric, fault="run"):
+    """Returns a metric of the writes or deliveries, and its bound. The metric may be None or a word such as `never`."""
     measured = "put" if any(row["class"] == "put" for row in run["recovery"]) else "deliver"
-    rows = (row for row in run["recovery"] if (row["fault"], row["class"], row["group"]) == ("run", measured, "all"))
+    rows = (row for row in run["recovery"] if (row["fault"], row["class"], row["group"]) == (fault, measured, "all"))
     row = next(rows, {})
     return row.get(metric), row.get("bounds_ms", {}).get(metric) or 0
 
@@ -83,8 +87,12 @@ def sessions_back(run):
     return max(figures, key=lambda it: float("inf") if isinstance(it[0], str) else it[0], default=(None, 0))
 
 
+def first_success(run):
+    return figure(run, "time_to_first_success_ms", next(fault["id"] for fault in run["faults"] if fault["kind"] != "exec"))
+
+
 def agrees(run):
-    gap, bound = figure(run, "worst_gap_ms")
+    gap, bound = first_success(run)
     other = run["independent"]
     return bool(other) and isinstance(gap, (int, float)) and abs(gap - other["gap_ms"]) <= bound + other["bound_ms"]
 
@@ -121,18 +129,20 @@ def verdict(run):
 def columns(cell, runs, repeated):
     verdicts = "; ".join(counted(map(verdict, runs))) + (f" (after {repeated} inconclusive)" if repeated else "")
     valid = [run for run in runs if run["exit_code"] != 5]
-    gaps = spread([figure(run, "worst_gap_ms") for run in valid])
+    if slow := sum(run["host_was_slow"] for run in runs):
+        verdicts += f" ({slow} on a slow host)"
     if cell.section != "independent":
+        gaps = spread([figure(run, "worst_gap_ms") for run in valid])
         back = [spread([sessions_back(run) for run in valid])] if cell.section == "sessions" else []
         return [spread([figure(run, "time_to_recover_ms") for run in valid]), gaps, lost(valid), verdicts, *back]
     other = spread([(run["independent"]["gap_ms"], run["independent"]["bound_ms"]) for run in valid if run["independent"]])
-    return [gaps, other, ("yes" if all(map(agrees, valid)) else "no") if valid else "–", verdicts]
+    return [spread(list(map(first_success, valid))), other, ("yes" if all(map(agrees, valid)) else "no") if valid else "–", verdicts]
 
 
 def page(cells, systems, out, previous):
     lines, jobs = [], max(map(int, re.findall(r"up to (\d+) run", previous)), default=1)
     for section, introduction in SECTIONS.items():
-        head = ["firedrill's gap (s)", "Its gap (s)", "Agree", "Verdicts"] if section == "independent" else COLUMNS
+        head = ["firedrill (s)", "The other client (s)", "Agree", "Verdicts"] if section == "independent" else COLUMNS
         head = ["System", "Scenario", *head, *["Sessions back (s)"] * (section == "sessions")]
         rows, not_run = [head, ["---"] * len(head)], []
         chosen = [cell for cell in cells if cell.section == section]
