@@ -27,7 +27,8 @@ ends when success and latency are back at the baseline. The longest gap is `wors
 had no success. Times and losses leave out inconclusive runs.
 
 `--repeat-disturbed` repeats each run that was inconclusive, or that ended as expected on a slow host. A row says how many inconclusive runs
-were repeated, and how many of its runs still had a slow host.
+were repeated, and how many of its runs still had a slow host. The times of those runs may be too long. So may those of an outage with
+a single run, which is from a slower build on a busy host.
 """
 SECTIONS = {
     "faults": """Single faults
