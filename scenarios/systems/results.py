@@ -23,7 +23,7 @@ import psutil
 import yaml
 
 sys.dont_write_bytecode = True
-from results_page import VERDICTS, agrees, load, page  # noqa: E402
+from results_page import VERDICTS, agrees, disturbance, load, page  # noqa: E402
 
 HERE = pathlib.Path(__file__).resolve().parent
 # For each system, the command that prints its version unless its log does, and how many seconds a fault lasts: longer than its failover.
@@ -203,18 +203,11 @@ def wait_for_room():
                 return
 
 
-def disturbance(cell, result):
-    """Returns why a run may be repeated, if it may. A failure stands unless each run must fail, because a rare one could be lost."""
-    if result["exit_code"] == 5:
-        return "inconclusive"
-    return "slow" if result["host_was_slow"] and result["exit_code"] == cell.exits[0] else None
-
-
 def run(args, cell, seed):
     """Runs `cell` unless it has a result. Returns whether the result is an expected one."""
     directory = args.out / cell.name / str(seed)
     result = load(directory)
-    if result and args.repeat_disturbed and (why := disturbance(cell, result)):
+    if result and args.repeat_disturbed and (why := disturbance(result, cell.exits[0])):
         directory.rename(f"{directory}.{why}-{time.time_ns()}")
         result = None
     if not result:
@@ -255,7 +248,7 @@ def main():
     parser.add_argument("--jobs", type=int, default=1, help="the most runs at once; a run starts only while the host has room")
     parser.add_argument("--seeds", type=int, default=5, help="runs of each cell; an independent client runs once. 0 only writes the page")
     parser.add_argument("--only", default="", metavar="REGEX", help="run only the cells that match, such as 'nats-(kill|freeze)'")
-    parser.add_argument("--repeat-disturbed", action="store_true", help="repeat runs that were inconclusive or had a slow host")
+    parser.add_argument("--repeat-disturbed", action="store_true", help="repeat runs that the host slowed or made inconclusive")
     parser.add_argument("--page", type=pathlib.Path, default=HERE.parents[1] / "docs/systems/results.md")
     args = parser.parse_args()
 

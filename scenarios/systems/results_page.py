@@ -26,7 +26,7 @@ error bound. [Time to recover](../recovery-time.md)
 ends when success and latency are back at the baseline. The longest gap is `worst_gap`: the longest time in which a shard, a node or a key
 had no success. Times and losses leave out inconclusive runs.
 
-`--repeat-disturbed` repeats each run that was inconclusive, or that ended as expected on a slow host. A row says how many inconclusive runs
+`--repeat-disturbed` repeats each run that the host made inconclusive, or that ended as expected on a slow host. A row says how many inconclusive runs
 were repeated, and how many of its runs still had a slow host. The times of those runs may be too long. So may those of an outage with
 a single run, which is from a slower build on a busy host.
 """
@@ -72,6 +72,13 @@ def load(directory):
         return json.loads((directory / "run.json").read_text()) | json.loads((directory / "extra.json").read_text())
     except FileNotFoundError:
         return None
+
+
+def disturbance(run, usual_exit):
+    """Returns why a run may be repeated, if it may. Any other run stands, or a rare hang or loss could turn into a pass."""
+    if run["exit_code"] == 5:
+        return "inconclusive" if run["blames_host"] else None
+    return "slow" if run["host_was_slow"] and run["exit_code"] == usual_exit else None
 
 
 def figure(run, metric, fault="run"):
