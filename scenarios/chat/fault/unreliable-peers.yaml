@@ -11,7 +11,9 @@ load:
     rate: 20/s
     retry: { attempts: 5, base: 20ms, cap: 1s }
     timeout: 2s
-steady_state: { for: 2s, timeout: 30s, require: ["send.success >= 95%"] }
+# The message faults never end, and they delay a few operations in every hundred by up to 0.5 s. A steady phase of 2 s is too short
+# to show that, so the latency limits are stated here and not derived.
+steady_state: { for: 2s, timeout: 30s, require: ["send.success >= 95%", "send.p99 < 1s", "deliver.p99 < 1s"] }
 steps:
   - { at: 0s, kill: any_follower, heal_after: 2s }
   - { at: 4s, add_nodes: { nodes: [n4] } }
