@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Runs the faults, outages and migrations on the presets, and writes docs/systems/results.md.
 
-Needs the servers (firedrill-install) on PATH and the Python packages in requirements.txt. Repeat the command to continue after an
-interruption: a run that has a verdict is kept, and so is the row of a cell without runs.
-Exits with 1 if a selected run has no verdict or an unexpected one.
+Needs the servers (firedrill-install) on PATH and the Python packages in requirements.txt. Each row of the page is one batch of
+`firedrill run`, which decides how many runs share the host and which are repeated. Repeat the command to continue after an
+interruption. The page keeps the row of a cell without runs. Exits with 1 if a selected run has no verdict or an unexpected one.
 """
 
 import argparse
@@ -15,15 +15,12 @@ import shlex
 import shutil
 import subprocess
 import sys
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 
-import psutil
 import yaml
 
 sys.dont_write_bytecode = True
-from results_page import VERDICTS, agrees, disturbance, load, page  # noqa: E402
+from results_page import agrees, page, read_batch  # noqa: E402
 
 HERE = pathlib.Path(__file__).resolve().parent
 # For each system, the command that prints its version unless its log does, and how many seconds a fault lasts: longer than its failover.
@@ -86,11 +83,7 @@ VARIANTS = {
     "no-sync": {"env": {"SYNCHRONOUS_COMMIT": "off"}},
     "three-copies": {"nodes": ["n1", "n2", "n3", "s1", "s2", "s3"]},
 }
-RUN_TIMEOUT_S = 600
-# With several jobs, a run starts when the host has been less busy than this for WATCH_S, or at the latest after RUN_TIMEOUT_S.
-BUSY_MAX = 0.45
-WATCH_S = 3
-ADMISSION = threading.Lock()
+RUN_TIMEOUT = "10m"
 
 
 @dataclasses.dataclass
@@ -130,21 +123,21 @@ def fault_scenario(system, fault, at=1):
     return scenario
 
 
-def independent_scenario(system):
+def independent_scenario(system, directory):
     """A leader kill while independent_client.py writes from another node."""
     # A client that takes longer than this to start misses the outage, and then fails or disagrees.
     scenario = fault_scenario(system, "kill", at=10)
     seconds = str(SYSTEMS[system][1]["kill"] + 12)
-    command = [sys.executable, str(HERE / "independent_client.py"), system, "{address:client}", seconds, "{dir}/independent.json"]
+    command = [sys.executable, str(HERE / "independent_client.py"), system, "{address:client}", seconds, str(directory / "independent.json")]
     node = {"valkey": {"node": "s1"}, "postgres": {"node": "n3"}}.get(system, "any_follower")
     scenario["steps"].insert(0, {"at": "0s", "exec": {"on": node, "command": command, "timeout": "2m"}})
     # The data checks would report the second client's messages as phantoms.
     return scenario | {"name": f"{system}-independent", "expect": {"checks": ["coverage", "assumptions"]}}
 
 
-def independent_sessions_scenario(system, out):
+def independent_sessions_scenario(system, directory):
     """A cut between the nodes, or a freeze of the only one, while independent_sessions.py runs beside the driver."""
-    scenario, directory = fault_scenario(system, "none"), out / f"{system}-independent/1"
+    scenario = fault_scenario(system, "none")
     hosts, fault = ["n1", "n2", "n3"], {"partition": {"all_nodes": True, "plane": "peer"}}
     if system == "mosquitto":
         hosts, fault = ["n1", "n1"], {"freeze": "all"}
@@ -180,8 +173,8 @@ def cells(out):
     yield from (shipped("migrations", name) for name in MIGRATIONS)
     yield from (shipped("others", name, (code,)) for name, code in OTHERS.items())
     for system in (system for system, (_, lasts) in SYSTEMS.items() if lasts):
-        scenario = independent_sessions_scenario(system, out) if system in SESSIONS else independent_scenario(system)
-        yield Cell("independent", system, "independent", scenario)
+        scenario = independent_sessions_scenario if system in SESSIONS else independent_scenario
+        yield Cell("independent", system, "independent", scenario(system, out / f"{system}-independent/client"))
     for system in ["nats", "rabbitmq"]:
         yield from (replay("outages", system, outage, out, (0, 7)) for outage in OUTAGES)
     for outage, targets in CATALOGUE.items():
@@ -196,75 +189,59 @@ def cells(out):
                 yield replay("sessions", system, outage, out, (0, 6, 7), load=load)
 
 
-def wait_for_room():
-    with ADMISSION:
-        for _ in range(RUN_TIMEOUT_S // WATCH_S):
-            if psutil.cpu_percent(WATCH_S) < 100 * BUSY_MAX:
-                return
+def run(args, cell):
+    """Runs the seeds of `cell` that have no result yet. Returns whether all its runs ended as expected."""
+    directory, began = args.out / cell.name, time.monotonic()
+    directory.mkdir(parents=True, exist_ok=True)
+    scenario = cell.scenario
+    if isinstance(scenario, dict):
+        scenario = [directory / "scenario.yaml"]
+        scenario[0].write_text(json.dumps(cell.scenario, indent=2))
+    seeds, options = args.seeds, ["--jobs", args.jobs, "--retries", "2"]
+    if cell.section == "independent":
+        # The other client writes to one place, so there is one run and no second attempt.
+        seeds, options = 1, []
+        if not read_batch(directory).runs:
+            shutil.rmtree(directory / "client", ignore_errors=True)
+            (directory / "client").mkdir()
+    options += ["--seed", "1", "--repeat", str(seeds), "--timeout", RUN_TIMEOUT, "--out", directory / "batch"]
+    options += ["--resume"] * (directory / "batch").exists()
+    with (directory / "batch.log").open("a") as log:
+        code = subprocess.call([args.firedrill, "run", *scenario, *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    from_logs = shlex.join(["grep", "-rIhoE", "--include=*.log", f"{cell.system} [0-9.]+", str(directory / "batch")])
+    version = re.search(r"\d+(\.\d+)+", subprocess.getoutput(SYSTEMS[cell.system][0] or from_logs))
+    (directory / "version").write_text(version[0] if version else "")
 
-
-def run(args, cell, seed):
-    """Runs `cell` unless it has a result. Returns whether the result is an expected one."""
-    directory = args.out / cell.name / str(seed)
-    result = load(directory)
-    if result and args.repeat_disturbed and (why := disturbance(result, cell.exits[0])):
-        directory.rename(f"{directory}.{why}-{time.time_ns()}")
-        result = None
-    if not result:
-        shutil.rmtree(directory, ignore_errors=True)
-        directory.parent.mkdir(parents=True, exist_ok=True)
-        scenario = cell.scenario
-        if isinstance(scenario, dict):
-            scenario = [directory.with_suffix(".yaml")]
-            scenario[0].write_text(json.dumps(cell.scenario, indent=2))
-        if args.jobs > 1:
-            wait_for_room()
-        began = time.monotonic()
-        # SIGINT first, so that a run that is too slow still cleans up.
-        limit = ["timeout", "--foreground", "--signal=INT", "--kill-after=30", str(RUN_TIMEOUT_S)]
-        with directory.with_suffix(".log").open("w") as log:
-            command = [*limit, args.firedrill, "run", *scenario, "--seed", str(seed), "--keep-data", "--out", directory]
-            code = subprocess.call(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        if code in VERDICTS:
-            from_log = shlex.join(["grep", "-rhoE", f"{cell.system} [0-9.]+", str(directory / "logs")])
-            version = re.search(r"\d+(\.\d+)+", subprocess.getoutput(SYSTEMS[cell.system][0] or from_log))
-            independent = next((json.loads(file.read_text()) for file in directory.rglob("independent.json")), None)
-            extra = {"version": version and version[0], "independent": independent, "jobs": args.jobs}
-            (directory / "extra.json").write_text(json.dumps(extra))
-        # Node data is large, and the directory may be in memory.
-        shutil.rmtree(directory / "systems", ignore_errors=True)
-        print(f"{cell.name} seed {seed}: exit {code} after {time.monotonic() - began:.0f} s", flush=True)
-        result = load(directory)
-    expected = bool(result) and result["exit_code"] in cell.exits and (cell.section != "independent" or agrees(result))
-    if not expected:
-        print(f"UNEXPECTED {cell.name} seed {seed}; see {directory}.log", flush=True)
-    return expected
+    runs = read_batch(directory).runs
+    exits = [run["exit_code"] for run in runs]
+    # Any other exit code of the batch means that it was refused or cut short.
+    is_expected = code in cell.exits and len(runs) == seeds and set(exits) <= set(cell.exits)
+    is_expected = is_expected and (cell.section != "independent" or agrees(runs[0]))
+    remark = "" if is_expected else f"; UNEXPECTED, see {directory / 'batch.log'}"
+    print(f"{cell.name}: exit codes {exits} after {time.monotonic() - began:.0f} s{remark}", flush=True)
+    return is_expected
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("firedrill", help="the binary")
-    parser.add_argument("out", type=pathlib.Path, help="gets the run directories, as CELL/SEED")
-    parser.add_argument("--jobs", type=int, default=1, help="the most runs at once; a run starts only while the host has room")
+    parser.add_argument("out", type=pathlib.Path, help="gets one directory for each cell")
+    parser.add_argument("--jobs", default="1", metavar="N|auto", help="how many runs of one cell may share the host")
     parser.add_argument("--seeds", type=int, default=5, help="runs of each cell; an independent client runs once. 0 only writes the page")
     parser.add_argument("--only", default="", metavar="REGEX", help="run only the cells that match, such as 'nats-(kill|freeze)'")
-    parser.add_argument("--repeat-disturbed", action="store_true", help="repeat runs that the host slowed or made inconclusive")
     parser.add_argument("--page", type=pathlib.Path, default=HERE.parents[1] / "docs/systems/results.md")
     args = parser.parse_args()
 
-    everything = list(cells(args.out.resolve()))
+    args.out = args.out.resolve()
+    everything = list(cells(args.out))
     selected = [cell for cell in everything if re.search(args.only, cell.name)]
     if not selected:
         parser.error(f"no cell matches {args.only!r}; the cells are {', '.join(cell.name for cell in everything)}")
-    # Seed by seed, so that an interrupted batch has as many different cells as possible.
-    runs = [(cell, seed) for seed in range(1, args.seeds + 1) for cell in selected if seed == 1 or cell.section != "independent"]
-    pool = ThreadPoolExecutor(args.jobs)
     try:
-        expected = list(pool.map(lambda job: run(args, *job), runs))
+        expected = [run(args, cell) for cell in selected if args.seeds]
     finally:
-        pool.shutdown(cancel_futures=True)
         args.page.write_text(page(everything, SYSTEMS, args.out, args.page.read_text() if args.page.exists() else ""))
-    print(f"wrote {args.page}; {sum(expected)} of {len(runs)} runs ended as expected")
+    print(f"wrote {args.page}; {sum(expected)} of {len(expected)} cells ended as expected")
     sys.exit(0 if all(expected) else 1)
 
 
