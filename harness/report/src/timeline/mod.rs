@@ -113,7 +113,9 @@ impl SystemTimeline {
         let under_load = system.count_operations(from..history.load_end());
         let is_shown = |class: Class| class == Class::Deliver || under_load.keys().any(|(it, _)| *it == class);
         let classes = series.classes.iter().filter(|(class, _)| is_shown(**class));
-        let classes = classes.map(|(class, buckets)| ClassSeries::of(history, *class, buckets));
+        let mut main_first = Vec::from_iter(classes.clone().map(|it| *it.0));
+        main_first.sort_by_key(|class| !is_main_class(history, *class));
+        let classes = classes.map(|(class, buckets)| ClassSeries::of(history, *class, buckets, &main_first));
         let classes = Vec::from_iter(classes);
         let offered = classes
             .iter()
@@ -151,12 +153,12 @@ impl SystemTimeline {
 }
 
 impl ClassSeries {
-    fn of(history: &History, class: Class, buckets: &[Bucket]) -> Self {
+    fn of(history: &History, class: Class, buckets: &[Bucket], shown: &[Class]) -> Self {
         let counts = |field: fn(&Bucket) -> u64| buckets.iter().map(field).collect();
         let rounded = |ms: Option<f64>| ms.map(|ms| (ms * 100.0).round() / 100.0);
         Self {
             name: class.name(),
-            colour: colour(class),
+            colour: colour(class, shown),
             main: is_main_class(history, class),
             offered: counts(|it| it.offered),
             ok: counts(|it| it.done_ok),
@@ -170,9 +172,10 @@ impl ClassSeries {
     }
 }
 
-fn colour(class: Class) -> String {
+/// Returns the CSS class of `class`. The classes without a fixed colour take the other colours in the order of `shown`.
+fn colour(class: Class, shown: &[Class]) -> String {
     let index = FIXED_COLOURS.iter().position(|it| *it == class).unwrap_or_else(|| {
-        let mut others = Class::all().iter().filter(|it| !FIXED_COLOURS.contains(it));
+        let mut others = shown.iter().filter(|it| !FIXED_COLOURS.contains(it));
         FIXED_COLOURS.len() + others.position(|it| *it == class).unwrap_or(0) % OTHER_COLOURS
     });
     format!("c{index}")
@@ -195,4 +198,15 @@ fn union<'a>(bars: impl Iterator<Item = &'a Bar>) -> Vec<(f64, f64)> {
 /// Converts to milliseconds with one decimal.
 fn ms(at: Nanos) -> f64 {
     (at.as_millis_f64() * 10.0).round() / 10.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn other_colours_go_to_the_classes_that_are_shown() {
+        let shown = [Class::Write, Class::Deliver, Class::Register];
+        assert_eq!(shown.map(|class| colour(class, &shown)), ["c5", "c1", "c6"]);
+    }
 }
