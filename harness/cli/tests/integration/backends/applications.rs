@@ -264,6 +264,11 @@ pub(super) fn worker_that_exits_with_status_0_is_reported_and_may_be_restarted()
 
 pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
     let helper = "exec 3<>/dev/udp/127.0.0.1/9; while sleep 0.1; do : $EPOCHSECONDS; done";
+    // The child opens its socket when it sees the fault, and then wakes the shell, which reads the clock at once.
+    let late_socket = "echo working; end=$((EPOCHSECONDS + 1800)); mkfifo wake
+        (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.5
+         exec 4<>/dev/udp/127.0.0.1/9; echo >wake; exec sleep 100) &
+        exec 3<>/dev/udp/127.0.0.1/9; read <wake; : $EPOCHSECONDS";
     // Without a socket, the shell could be a wrapper around the real worker.
     for (connect, code, reason) in [
         ("exec 3<>/dev/udp/127.0.0.1/9", 0, None),
@@ -275,6 +280,7 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
             5,
             Some("did not read its wall clock"),
         ),
+        (late_socket, 5, Some("did not read its wall clock")),
     ] {
         let skew = json!({ "target": "worker.n1", "offset": "1h" });
         let steps = json!([{ "at": "0s", "clock_skew": skew, "heal_after": "2s" }]);
