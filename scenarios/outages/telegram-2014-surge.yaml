@@ -146,6 +146,7 @@ profiles:
       "load[1].rate": 0.05/s
       "load[1].probe": 0.25/s
       "load[2].rate": 0.02/s
+      "load[3].rate": 0.02/s
       steady_state: { for: 5m, timeout: 15m, require: ["send.success >= 99%", "send.p99 < 1s", "deliver.p99 < 1s"] }
       "steps[0].heal_after": 5h
       "steps[1].at": 2h
