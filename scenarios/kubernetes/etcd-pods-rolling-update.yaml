@@ -18,7 +18,8 @@ steady_state: { for: 3s, timeout: 30s, require: ["put.success >= 99%", "put.p99 
 steps:
   - at: 1s
     rolling_update: { timeout: 2m }
-  - when: { event: steady, timeout: 3m }
+  # The delay lets the clients return to the last pod that was replaced, which the check `node-recovery` must see.
+  - when: { event: steady, delay: 3s, timeout: 3m }
     rolling_update: { undo: true, timeout: 2m }
 settle: { stable_for: 2s, timeout: 30s }
 expect:
