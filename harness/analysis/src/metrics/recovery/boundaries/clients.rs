@@ -221,7 +221,10 @@ impl<'a> OutageEvidence<'a> {
         let is_above_half = |(waiting, end): &&(i64, Nanos)| *end <= ended && 2 * waiting > most + least;
         let halfway = queue.iter().rfind(is_above_half).map_or(peaked, |it| it.1);
         let latency = |from: Nanos| self.buckets().filter(|it| it.0 >= from).find_map(|it| it.1.p99_ms);
-        if latency(halfway).map(|ms| 4.0 * ms) < latency(peaked) {
+        let (later, at_peak) = (latency(halfway), latency(peaked));
+        // They also wait less as it shrinks. Under a constant delay they do not, and the number rises and falls by chance.
+        let waits_as_long = later.zip(at_peak).is_none_or(|(later, at_peak)| later > 0.9 * at_peak);
+        if waits_as_long || later.map(|ms| 4.0 * ms) < at_peak {
             return Vec::new();
         }
         let around = |kind, at: Nanos, evidence| Boundary {
