@@ -1,7 +1,8 @@
 //! Runs generated scenarios through the real controller, workload and analysis, in virtual time, against a system whose
 //! behaviour is scripted. Each result is compared with the truth that follows from the script.
 //!
-//! `FIREDRILL_SEEDS=FROM..TO` replaces the first 40 seeds. The rare seeds always run. A failure prints its seed, script and scenario.
+//! `FIREDRILL_SEEDS=FROM..TO`, or a list such as `286,962`, replaces the first 40 seeds. The rare seeds always run.
+//! A failure prints its seed, script and scenario.
 //! `FIREDRILL_KEEP_RUNS=DIR` keeps the run directories in `DIR`, for example to check them with another build.
 
 mod closing;
@@ -41,9 +42,9 @@ use target::{TARGETS, Target};
 const SEEDS: Range<u64> = 0..40;
 /// Later seeds with a rare shape, such as a relapse on a sparse key, a backlog that outlasts the load, or a stall of the
 /// harness while held operations are released.
-const RARE_SEEDS: [u64; 35] = [
-    92, 149, 377, 386, 431, 466, 506, 602, 605, 635, 674, 703, 805, 996, 1007, 1196, 1256, 1292, 1412, 1607, 2030,
-    2100, 2155, 2288, 2397, 2580, 2947, 3582, 3599, 4469, 6414, 6678, 8174, 9338, 9601,
+const RARE_SEEDS: [u64; 39] = [
+    92, 149, 286, 377, 386, 431, 466, 506, 602, 605, 635, 674, 703, 805, 996, 1007, 1196, 1256, 1292, 1412, 1474, 1607,
+    2030, 2100, 2155, 2288, 2397, 2580, 2818, 2947, 3582, 3599, 4469, 6414, 6678, 8174, 9338, 9601, 9982,
 ];
 
 /// The metrics of a row agree with each other, as docs/recovery-time.md describes. `latency` is the limit in milliseconds.
@@ -362,11 +363,19 @@ fn compare(name: &str, measured: Measurement, truth: Truth) -> Option<String> {
 
 /// Checks every second seed, starting with `first`.
 async fn check_seeds(first: usize) {
-    let seeds = std::env::var("FIREDRILL_SEEDS").map_or(SEEDS, |text| {
-        let (from, to) = text.split_once("..").expect("FIREDRILL_SEEDS has the form 0..10000");
-        from.parse().unwrap()..to.parse().unwrap()
-    });
-    let seeds = BTreeSet::from_iter(seeds.chain(RARE_SEEDS));
+    let parse = |seed: &str| -> u64 {
+        seed.trim()
+            .parse()
+            .expect("FIREDRILL_SEEDS has the form 0..10000 or 286,962")
+    };
+    let mut seeds = BTreeSet::from(RARE_SEEDS);
+    match std::env::var("FIREDRILL_SEEDS") {
+        Ok(text) => match text.split_once("..") {
+            Some((from, to)) => seeds.extend(parse(from)..parse(to)),
+            None => seeds.extend(text.split(',').map(parse)),
+        },
+        Err(_) => seeds.extend(SEEDS),
+    }
     let (mut failed, mut complete, mut count) = (Vec::new(), 0, 0);
     for seed in seeds.into_iter().skip(first).step_by(2) {
         let script = Script::new(seed);

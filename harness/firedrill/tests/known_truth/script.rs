@@ -752,21 +752,20 @@ expect:
                 it.acknowledged
             }
         };
-        let rate = |from: f64, to: f64| {
-            let successes = log.served.iter().filter_map(succeeded);
-            successes.filter(|at| (from..to).contains(at)).count() as f64 / (to - from)
+        // The log has a delivery's planned time. Its timer fires up to 1 ms later, which may be in the next period.
+        let late = if class == "deliver" { 1.0 } else { 0.0 };
+        // Returns the lowest and the highest rate that the log allows.
+        let rates = |(from, to): (f64, f64)| {
+            [from..to - late, from - late..to].map(|period| {
+                let successes = log.served.iter().filter_map(succeeded);
+                successes.filter(|at| period.contains(at)).count() as f64 / (to - from)
+            })
         };
         let (from, to) = (log.injected[index], log.healed[index]);
-        let ratio = |to: f64| rate(from, to) / rate(log.steady.0, log.steady.1);
-        // The log has a delivery's planned time. Its timer fires up to 1 ms later, which may be after the heal.
-        let low = if class == "deliver" {
-            ratio(to - 1.0).min(ratio(to))
-        } else {
-            ratio(to)
-        };
+        let (during, steady) = (rates((from, to)), rates(log.steady));
         (to - from >= 1000.0 && self.logs_only_load()).then(|| Truth {
-            low,
-            ..Truth::exactly(ratio(to), 0.6)
+            low: during[0] / steady[1],
+            ..Truth::exactly(during[1] / steady[0], 0.6)
         })
     }
 
