@@ -42,9 +42,10 @@ use target::{TARGETS, Target};
 const SEEDS: Range<u64> = 0..40;
 /// Later seeds with a rare shape, such as a relapse on a sparse key, a backlog that outlasts the load, or a stall of the
 /// harness while held operations are released.
-const RARE_SEEDS: [u64; 39] = [
-    92, 149, 286, 377, 386, 431, 466, 506, 602, 605, 635, 674, 703, 805, 996, 1007, 1196, 1256, 1292, 1412, 1474, 1607,
-    2030, 2100, 2155, 2288, 2397, 2580, 2818, 2947, 3582, 3599, 4469, 6414, 6678, 8174, 9338, 9601, 9982,
+const RARE_SEEDS: [u64; 45] = [
+    92, 149, 286, 377, 386, 431, 466, 506, 602, 605, 635, 674, 703, 805, 809, 996, 1007, 1196, 1256, 1292, 1412, 1421,
+    1474, 1607, 2030, 2100, 2155, 2288, 2397, 2580, 2818, 2947, 3086, 3582, 3599, 4469, 6414, 6678, 7298, 8174, 8792,
+    9314, 9338, 9601, 9982,
 ];
 
 /// The metrics of a row agree with each other, as docs/recovery-time.md describes. `latency` is the limit in milliseconds.

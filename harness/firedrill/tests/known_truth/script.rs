@@ -763,9 +763,15 @@ expect:
         };
         let (from, to) = (log.injected[index], log.healed[index]);
         let (during, steady) = (rates((from, to)), rates(log.steady));
+        // If the harness was stalled at the heal, it cannot tell whether the successes that it records next came before the heal.
+        let stall = self.faults[index]
+            .stall
+            .map(|(after, length)| (from + after, from + after + length + CATCH_UP));
+        let stall = stall.filter(|(begin, end)| (*begin..=*end).contains(&to));
+        let ambiguous = stall.map_or(0.0, |(_, end)| rates((to, end))[1] * (end - to) / (to - from));
         (to - from >= 1000.0 && self.logs_only_load()).then(|| Truth {
             low: during[0] / steady[1],
-            ..Truth::exactly(during[1] / steady[0], 0.6)
+            ..Truth::exactly(during[1] / steady[0], 0.6 + ambiguous / steady[0])
         })
     }
 
@@ -773,13 +779,7 @@ expect:
     /// script determines it.
     pub(crate) fn client_gaps(&self, index: usize) -> Option<(Truth, Option<Truth>)> {
         let fault = &self.faults[index];
-        // An operation in flight at the next fault's start can meet that fault's stall.
-        let next = self.faults.get(index + 1).and_then(|it| it.stall);
-        let stalls = fault
-            .stall
-            .into_iter()
-            .chain(next.filter(|(after, _)| *after <= SERVICE));
-        let stall = stalls.map(|(_, length)| length + CATCH_UP).fold(0.0, f64::max);
+        let stall = fault.stall.map_or(0.0, |(_, length)| length + CATCH_UP);
         let wait = |low: f64, high: f64| Truth {
             low,
             high,

@@ -59,10 +59,12 @@ pub(crate) fn is_watched(episode: &Episode, sample: &Sample<'_>) -> bool {
 pub(crate) struct LongestWaits(LookupMap<u64, (Duration, Duration)>);
 
 impl LongestWaits {
-    /// Adds the operations during the episode.
-    pub(crate) fn add(&mut self, episode: &Episode, samples: &SampleIndex<'_>, late: &HarnessLag) {
+    /// Adds the operations during the episode. One that had waited for no more than the `normal` latency when the next fault
+    /// began belongs to that fault.
+    pub(crate) fn add(&mut self, episode: &Episode, samples: &SampleIndex<'_>, late: &HarnessLag, normal: Duration) {
         let during = samples.overlapping(episode.watched_from, episode.horizon);
-        for sample in during.filter(|s| !s.probe && is_watched(episode, s)) {
+        let is_own = |s: &Sample<'_>| !episode.superseded(s.intended.plus(normal).min(s.done));
+        for sample in during.filter(|s| !s.probe && is_watched(episode, s) && is_own(s)) {
             let known = self.0.entry(sample.session).or_default();
             if sample.latency() >= known.0 {
                 let record_lag = Duration::from_nanos(late.at(sample.done)).min(sample.latency());
@@ -386,7 +388,7 @@ mod tests {
 
     fn client_gaps(episode: &Episode, samples: &[Sample<'_>], late: &HarnessLag) -> Option<ClientGaps> {
         let mut waits = LongestWaits::default();
-        waits.add(episode, &SampleIndex::new(samples), late);
+        waits.add(episode, &SampleIndex::new(samples), late, Duration::from_millis(25));
         waits.distribution()
     }
 

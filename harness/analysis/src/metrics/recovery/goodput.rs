@@ -22,12 +22,18 @@ const SUCCESSES_MIN: usize = 20;
 /// Minimum window length for a meaningful rate, in seconds.
 const WINDOW_MIN_S: f64 = 1.0;
 
+/// By how many the successes of a period may have been fewer or more than those counted.
+#[derive(Clone, Copy)]
+struct CountError {
+    fewer: usize,
+    more: usize,
+}
+
 /// The successes of the steady phase.
 #[derive(Clone, Copy)]
 pub(crate) struct SteadyRate {
     successes: usize,
-    /// By how many `successes` may be wrong.
-    error: usize,
+    error: CountError,
     seconds: f64,
 }
 
@@ -50,13 +56,16 @@ fn seconds((from, to): (Nanos, Nanos)) -> f64 {
     to.since(from).as_secs_f64()
 }
 
-/// Counts the successes that completed in a period. The error is one success, plus those that crossed an edge because of
-/// harness lag.
-fn successes_in(samples: &SampleIndex<'_>, (from, to): (Nanos, Nanos)) -> (usize, usize) {
+/// Counts the successes that completed in a period. The error is one success, plus those that harness lag may have moved
+/// into the period or out of it.
+fn successes_in(samples: &SampleIndex<'_>, (from, to): (Nanos, Nanos)) -> (usize, CountError) {
     // No dropped sample is in flight at either end.
     let dropped_before = |at| rank(samples.all, samples.count_before(at)) - samples.count_before(at);
     let kept = samples.successes_from(from).len() - samples.successes_from(to).len();
-    let error = 1 + samples.delayed_across(from) + samples.delayed_across(to);
+    let error = CountError {
+        fewer: 1 + samples.delayed_across(from),
+        more: 1 + samples.delayed_across(to),
+    };
     (kept + dropped_before(to) - dropped_before(from), error)
 }
 
@@ -73,16 +82,16 @@ pub(crate) fn goodput(
     let (successes, error) = successes_in(samples, during);
     let of = |successes: f64| (successes / seconds(during)) / (count(steady.successes) / steady.seconds);
     let value = of(count(successes));
-    let bound = of(count(error)) + value * count(steady.error) / count(steady.successes);
+    let bound = |own: usize, of_steady: usize| of(count(own)) + value * count(of_steady) / count(steady.successes);
     let rounded = |value: f64| (value * 1e4).round() / 1e4;
     // An operation that a stall delayed might have had the other outcome, had it been sent on time.
     let normal = baseline.map_or(Duration::MAX, |it| it.normal_latency());
     let scheduled = &samples.all[samples.count_before(during.0)..samples.count_before(during.1)];
     let is_moved = |s: &Sample<'_>| s.ok && (s.done.minus(s.lag)..=s.done).contains(&during.1);
-    // Only its acknowledgement shows that the message of a delivery was sent on time.
     let is_on_time = |s: &Sample<'_>| {
-        let reached = s.waiting_since.get().map(|at| at.max(s.sent));
-        reached.is_some_and(|at| at.since(s.intended) <= normal)
+        // A delivery has no time for a retry of its message, but an upper limit of it in `last_error`.
+        let retried = s.last_error.get().unwrap_or(s.sent).max(s.sent);
+        s.first_left.max(retried).since(s.intended) <= normal
     };
     let is_only_recorded_late = |s: &Sample<'_>| s.ok && is_on_time(s) && baseline.is_some_and(|it| it.is_held(s));
     let (mut stalled_until, mut counted, mut uncounted) = (Nanos(0), 0, 0);
@@ -103,8 +112,8 @@ pub(crate) fn goodput(
     }
     Measurement::Value {
         value: rounded(value),
-        below: rounded(bound + of(count(counted))),
-        above: rounded(bound + of(count(uncounted))),
+        below: rounded(bound(error.fewer + counted, steady.error.more)),
+        above: rounded(bound(error.more + uncounted, steady.error.fewer)),
     }
 }
 
@@ -174,11 +183,13 @@ mod tests {
         // Ten of 500 successes crossed the edge.
         assert!((late.value().unwrap() - 0.98).abs() < 1e-9, "{late:?}");
         assert!((late.value().unwrap() - 1.0).abs() <= late.bound().unwrap(), "{late:?}");
+        // A success that was recorded before the edge did not happen after it.
+        assert!(late.low().unwrap() > 0.97, "{late:?}");
         assert!(on_time.bound().unwrap() < 0.005, "{on_time:?}");
     }
 
     /// The service delivers after 500 ms. A stall delays the messages of 400 ms, which might have been lost had
-    /// they been sent on time.
+    /// they been sent on time. If they were sent on time, only their late acknowledgements were recorded late.
     #[test]
     fn slow_delivery_of_a_message_that_was_sent_late_widens_the_bound() {
         let baseline = Baseline {
@@ -193,8 +204,9 @@ mod tests {
             let mut all = samples(0, 15_000, 1, 1);
             for sample in &mut all[600..640] {
                 (sample.lag, sample.done) = (at(6400).since(sample.intended), at(6900));
+                sample.waiting_since = Some(at(6401)).into();
                 if is_sent_late {
-                    sample.waiting_since = Some(at(6401)).into();
+                    sample.first_left = at(6400);
                 }
             }
             let index = SampleIndex::new(&all);

@@ -119,7 +119,8 @@ impl PartialRow {
         self.starvation = self.starvation.longer(segment.series.longest(episode));
         self.is_interrupted |= is_interrupted;
         row.worst_gap_ms = self.gap.longer(self.starvation);
-        self.waits.add(episode, &segment.index, segment.harness_lag);
+        let normal = segment.baseline.map(|it| it.normal_latency()).unwrap_or_default();
+        self.waits.add(episode, &segment.index, segment.harness_lag, normal);
         row.client_gap_ms = self.waits.distribution();
 
         let means_over = |period: (Nanos, Nanos)| {

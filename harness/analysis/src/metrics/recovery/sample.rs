@@ -78,6 +78,8 @@ pub(crate) struct SampleOf<N> {
     pub(crate) last_error: OptionalTime,
     /// The harness's lag in sending the first attempt or in recording the outcome.
     pub(crate) lag: Duration,
+    /// The latest time at which its first attempt may have left the harness and the driver.
+    pub(crate) first_left: Nanos,
     /// The number of attempts. It is 1 for a delivery.
     pub(crate) attempts: u16,
     /// How many of all earlier samples [`crate::metrics::recovery::thinning`] has dropped.
@@ -120,6 +122,7 @@ impl StoredSample {
             first_error: self.first_error,
             last_error: self.last_error,
             lag: self.lag,
+            first_left: self.first_left,
             attempts: self.attempts,
             dropped: self.dropped,
         }
@@ -141,6 +144,7 @@ impl StoredSample {
             first_error: operation.first_error.into(),
             last_error: operation.last_error.into(),
             lag: lag(operation).unwrap_or_default(),
+            first_left: operation.sent,
             attempts: u16::try_from(operation.attempts).unwrap_or(u16::MAX),
             dropped: 0,
         }
@@ -165,17 +169,20 @@ impl StoredSample {
             first_error: OptionalTime::NONE,
             last_error: item.acked.filter(|_| item.attempts > 1).into(),
             lag: item.sent.since(item.intended),
+            first_left: item.sent,
             attempts: 1,
             dropped: 0,
         }
     }
 
     /// Adds the driver's delay to the `lag`, or replaces it with the lag in recording the outcome if that is longer.
-    fn with_lag(self, harness_lag: &HarnessLag, first_sent: Nanos) -> Self {
+    fn with_lag(self, harness_lag: &HarnessLag) -> Self {
+        let first_sent = self.first_left;
         let driver_delay = harness_lag.driver_delay_at(first_sent).min(self.done.since(first_sent));
         let record_lag = harness_lag.known_lag_at(self.done).min(self.latency());
         Self {
             lag: record_lag.max(self.lag + driver_delay),
+            first_left: first_sent.plus(driver_delay),
             ..self
         }
     }
@@ -269,7 +276,7 @@ impl Sampler {
                 self.release(self.harness_lag.known_until());
             }
             Input::Deliveries(deliveries) => {
-                let sample = |it| StoredSample::of_delivery(it).with_lag(&self.harness_lag, it.item.sent);
+                let sample = |it| StoredSample::of_delivery(it).with_lag(&self.harness_lag);
                 self.ready
                     .extend(deliveries.iter().map(|it| (Class::Deliver, sample(it))));
             }
@@ -281,10 +288,9 @@ impl Sampler {
 
     fn release(&mut self, until: Nanos) {
         let count = self.waiting.iter().take_while(|(_, it)| it.done <= until).count();
-        self.ready.extend(self.waiting.drain(..count).map(|(class, it)| {
-            let first_sent = it.waiting_since.get().unwrap_or(it.sent);
-            (class, it.with_lag(&self.harness_lag, first_sent))
-        }));
+        let released = self.waiting.drain(..count);
+        self.ready
+            .extend(released.map(|(class, it)| (class, it.with_lag(&self.harness_lag))));
     }
 }
 

@@ -9,7 +9,7 @@ use crate::window::Packed;
 
 /// The number of samples that are packed together.
 const CHUNK: usize = 512;
-const COLUMNS: usize = 13;
+const COLUMNS: usize = 14;
 
 /// Samples in any order and with repetitions. `dropped` must hold each one's rank among all samples, kept or not.
 #[derive(Clone, Default)]
@@ -84,6 +84,7 @@ fn encode(sample: &StoredSample) -> [u64; COLUMNS] {
         .into_iter()
         .chain(optional.map(|at| at.is_some()));
     let name = |id: Option<u32>| id.map_or(0, |id| u64::from(id) + 1);
+    let lag = Nanos::from_duration(sample.lag).0;
     [
         sample.dropped.into(),
         sample.intended.0,
@@ -92,7 +93,9 @@ fn encode(sample: &StoredSample) -> [u64; COLUMNS] {
         waiting_since,
         first_error,
         last_error,
-        Nanos::from_duration(sample.lag).0,
+        lag,
+        // Nearly always zero.
+        lag.wrapping_sub(distance(sample.first_left)),
         sample.session,
         sample.shard.into(),
         name(sample.log),
@@ -115,6 +118,7 @@ fn decode(columns: [u64; COLUMNS]) -> StoredSample {
         first_error,
         last_error,
         lag,
+        lag_after_sending,
         session,
         shard,
         log,
@@ -138,6 +142,7 @@ fn decode(columns: [u64; COLUMNS]) -> StoredSample {
         first_error: has(3).then(|| time(first_error)).into(),
         last_error: has(4).then(|| time(last_error)).into(),
         lag: Duration::from_nanos(lag),
+        first_left: time(lag.wrapping_sub(lag_after_sending)),
         attempts: (state >> 5) as u16,
         dropped: dropped as u32,
     }
@@ -167,6 +172,7 @@ mod tests {
                 first_error: optional(1),
                 last_error: optional(3),
                 lag: Duration::from_micros(number.into()),
+                first_left: time(2 + number % 2),
                 attempts: u16::MAX >> (number % 16),
                 dropped,
             }

@@ -35,7 +35,10 @@ impl Stalls {
             let faults = effects.partition_point(|at| *at <= late.intended);
             let effect = effects[..faults].last().copied().filter(|at| *at >= earliest);
             if effect.is_some() || late.lag > BLIP_MAX {
-                let stall = previous.intended.max(effect.unwrap_or(earliest))..late.intended.plus(late.lag);
+                // An operation in flight when a fault takes effect belongs to that fault, and so does the stall that it met.
+                let next = effects.get(faults).filter(|at| at.since(late.intended) <= normal);
+                let start = effect.or(next.copied()).unwrap_or(earliest);
+                let stall = previous.intended.max(start)..late.intended.plus(late.lag);
                 match as_outages.last_mut() {
                     Some(last) if stall.start <= last.end => last.end = last.end.max(stall.end),
                     _ => as_outages.push(stall),

@@ -245,8 +245,11 @@ impl<'a> SeriesFindings<'a> {
                 affected[place].1.push(index);
             }
         }
-        let is_bad = samples.iter().map(|it| baseline.is_bad(it)).collect();
-        let [held, bad] = [is_held, is_bad].map(|flags| Flags::new(samples, (&series, all.len()), &shards, flags));
+        let is_bad = Vec::from_iter(samples.iter().map(|it| baseline.is_bad(it)));
+        // A stall of the harness makes the operations of all series bad, and so would make a real outage look like chance.
+        let is_harmed = is_bad.iter().zip(&is_held).map(|(bad, held)| *bad && *held).collect();
+        let flags = |of| Flags::new(samples, (&series, all.len()), &shards, of);
+        let (held, harmed) = (flags(is_held), flags(is_harmed));
         let [mut bad_runs, mut held_runs] = [(); 2].map(|()| vec![Vec::new(); all.len()]);
         let total = |key: &Key<&'a Name>, indexes: &[usize]| {
             let time = |position: usize| samples[indexes[position]].intended;
@@ -271,8 +274,10 @@ impl<'a> SeriesFindings<'a> {
                 indexes,
                 baseline,
             };
-            found.outages.extend(one.outages(one.runs(&bad, &mut bad_runs)));
-            one.starvations(one.runs(&held, &mut held_runs), &held, &mut found.starvations);
+            found
+                .outages
+                .extend(one.outages(one.runs(&is_bad, &harmed, &mut bad_runs)));
+            one.starvations(one.runs(&held.of, &held, &mut held_runs), &held, &mut found.starvations);
         }
         found.starvations.sort_by_key(|it| it.from);
         let latest_end = found.starvations.iter().scan(Nanos(0), |latest, it| {
@@ -340,16 +345,16 @@ impl<'a> OneSeries<'a, '_> {
         &self.samples[self.indexes[position]]
     }
 
-    /// Returns the positions of each unbroken run of flagged operations, and what it shows. Adds them to `known`, which
-    /// has those of the denser series.
-    fn runs(&self, flags: &Flags, known: &mut Interruptions) -> Vec<(Range<usize>, Evidence)> {
+    /// Returns the positions of each unbroken run of operations that are `is_member`, and what its flagged operations show. Adds
+    /// the runs to `known`, which has those of the denser series.
+    fn runs(&self, is_member: &[bool], flags: &Flags, known: &mut Interruptions) -> Vec<(Range<usize>, Evidence)> {
         let continues = |a: &usize, b: &usize| {
-            flags.of[*a] && flags.of[*b] && self.samples[*b].intended.since(self.samples[*a].done) <= self.idle
+            is_member[*a] && is_member[*b] && self.samples[*b].intended.since(self.samples[*a].done) <= self.idle
         };
         let (mut end, mut runs, mut own) = (0, Vec::new(), Vec::new());
         for run in self.indexes.chunk_by(continues) {
             end += run.len();
-            if flags.of[run[0]] {
+            if is_member[run[0]] {
                 let evidence = self.evidence(run, flags, known);
                 if evidence == Evidence::Interruption || matches!(self.key, Key::Shard(_)) {
                     own.push((run[0], run[run.len() - 1]));
@@ -378,7 +383,8 @@ impl<'a> OneSeries<'a, '_> {
         if around(run[0]).any(contains_run) {
             return Evidence::Contained;
         }
-        if !self.is_improbable(run, flags) {
+        let flagged = Vec::from_iter(run.iter().copied().filter(|it| flags.of[*it]));
+        if flagged.is_empty() || !self.is_improbable(&flagged, flags) {
             return Evidence::Chance;
         }
         // An interruption this long would have met the series anyway.
@@ -450,9 +456,9 @@ impl<'a> OneSeries<'a, '_> {
     }
 
     fn outages(&self, runs: Vec<(Range<usize>, Evidence)>) -> impl Iterator<Item = Outage> {
-        let improbable = runs.into_iter().filter(|(run, evidence)| {
-            *evidence == Evidence::Interruption && run.clone().any(|position| self.baseline.is_held(self.at(position)))
-        });
+        let improbable = runs
+            .into_iter()
+            .filter(|(_, evidence)| *evidence == Evidence::Interruption);
         improbable.map(|(run, _)| {
             let (first, last) = (self.at(run.start), self.at(run.end - 1));
             let most = self.idle.min(last.done.since(first.intended));
@@ -697,6 +703,19 @@ mod tests {
             "{low} {high}"
         );
         assert_eq!(outages, 1);
+    }
+
+    #[test]
+    fn stall_of_the_harness_does_not_excuse_the_failures_of_a_session() {
+        for stall in [0..0, 2300..2990] {
+            let samples = traffic(50, |ms, sample| {
+                sample.ok = sample.session != 0 || !(3000..4000).contains(&ms);
+                if stall.contains(&ms) {
+                    (sample.lag, sample.done) = (at(stall.end).since(at(ms)), at(stall.end + 2));
+                }
+            });
+            assert_eq!(found(&samples).2, 1, "{stall:?}");
+        }
     }
 
     #[test]

@@ -63,6 +63,7 @@ pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
         first_error: None.into(),
         last_error: None.into(),
         lag: Duration::ZERO,
+        first_left: at(ms),
         attempts: 1,
         dropped: 0,
     }
