@@ -86,8 +86,10 @@ pub(crate) fn goodput(
     let rounded = |value: f64| (value * 1e4).round() / 1e4;
     // An operation that a stall delayed might have had the other outcome, had it been sent on time.
     let normal = baseline.map_or(Duration::MAX, |it| it.normal_latency());
-    let scheduled = &samples.all[samples.count_before(during.0)..samples.count_before(during.1)];
-    let is_moved = |s: &Sample<'_>| s.ok && (s.done.minus(s.lag)..=s.done).contains(&during.1);
+    let is_moved = |s: &Sample<'_>| {
+        let possible = s.done.minus(s.lag)..=s.done;
+        s.ok && (possible.contains(&during.0) || possible.contains(&during.1))
+    };
     let is_on_time = |s: &Sample<'_>| {
         // A delivery has no time for a retry of its message, but an upper limit of it in `last_error`.
         let retried = s.last_error.get().unwrap_or(s.sent).max(s.sent);
@@ -95,8 +97,8 @@ pub(crate) fn goodput(
     };
     let is_only_recorded_late = |s: &Sample<'_>| s.ok && is_on_time(s) && baseline.is_some_and(|it| it.is_held(s));
     let (mut stalled_until, mut counted, mut uncounted) = (Nanos(0), 0, 0);
-    for sample in scheduled
-        .iter()
+    for sample in samples
+        .overlapping(during.0, during.1)
         .filter(|s| !s.lag.is_zero() && !is_only_recorded_late(s))
     {
         if sample.lag > normal {
@@ -121,6 +123,15 @@ pub(crate) fn goodput(
 mod tests {
     use super::*;
     use crate::metrics::recovery::tests::{at, sample};
+
+    const BASELINE: Baseline = Baseline {
+        success_min: 0.999,
+        p99_max: Duration::from_secs(2),
+        success: 1.0,
+        p99: Duration::from_millis(1),
+        operations: 500,
+        carried_over: 0,
+    };
 
     fn goodput_ratio(
         samples: &SampleIndex<'_>,
@@ -192,14 +203,6 @@ mod tests {
     /// they been sent on time. If they were sent on time, only their late acknowledgements were recorded late.
     #[test]
     fn slow_delivery_of_a_message_that_was_sent_late_widens_the_bound() {
-        let baseline = Baseline {
-            success_min: 0.999,
-            p99_max: Duration::from_secs(2),
-            success: 1.0,
-            p99: Duration::from_millis(1),
-            operations: 500,
-            carried_over: 0,
-        };
         for (is_sent_late, least) in [(true, 0.94), (false, 1.0)] {
             let mut all = samples(0, 15_000, 1, 1);
             for sample in &mut all[600..640] {
@@ -210,9 +213,33 @@ mod tests {
                 }
             }
             let index = SampleIndex::new(&all);
-            let goodput = goodput_ratio(&index, Some(baseline), (at(0), at(5000)), (at(5000), at(10_000)));
+            let goodput = goodput_ratio(&index, Some(BASELINE), (at(0), at(5000)), (at(5000), at(10_000)));
             assert!((least - 0.03..least).contains(&goodput.low().unwrap()), "{goodput:?}");
         }
+    }
+
+    /// A stall moves the operations of the last 400 ms before the fault into it. The fault then delays them by 500 ms.
+    #[test]
+    fn operation_that_a_stall_moved_into_the_fault_widens_the_bound() {
+        let mut all = samples(0, 5000, 1, 1);
+        all.extend(samples(5000, 15_000, 1, 500));
+        let goodput = |all: &[Sample<'_>]| {
+            goodput_ratio(
+                &SampleIndex::new(all),
+                Some(BASELINE),
+                (at(0), at(4000)),
+                (at(5000), at(10_000)),
+            )
+        };
+        let truth = goodput(&all).value();
+        for sample in &mut all[460..500] {
+            (sample.lag, sample.first_left, sample.done) = (at(5000).since(sample.intended), at(5000), at(5500));
+        }
+        let stalled = goodput(&all);
+        assert!(
+            stalled.value() > truth && stalled.low() <= truth,
+            "{stalled:?}, {truth:?}"
+        );
     }
 
     #[test]

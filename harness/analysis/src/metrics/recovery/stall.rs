@@ -7,7 +7,7 @@ use std::{ops::Range, time::Duration};
 
 use firedrill_core::base::Nanos;
 
-use crate::metrics::recovery::{baseline::Baseline, outage::BLIP_MAX, sample::Sample};
+use crate::metrics::recovery::{baseline::Baseline, harness_lag::CATCH_UP, outage::BLIP_MAX, sample::Sample};
 
 /// The stalls that delayed an operation by more than the normal latency.
 #[derive(Default)]
@@ -36,7 +36,9 @@ impl Stalls {
             let effect = effects[..faults].last().copied().filter(|at| *at >= earliest);
             if effect.is_some() || late.lag > BLIP_MAX {
                 // An operation in flight when a fault takes effect belongs to that fault, and so does the stall that it met.
-                let next = effects.get(faults).filter(|at| at.since(late.intended) <= normal);
+                let next = effects
+                    .get(faults)
+                    .filter(|at| at.since(late.intended) <= CATCH_UP.min(normal));
                 let start = effect.or(next.copied()).unwrap_or(earliest);
                 let stall = previous.intended.max(start)..late.intended.plus(late.lag);
                 match as_outages.last_mut() {
@@ -48,5 +50,36 @@ impl Stalls {
             }
         }
         Self { as_outages, short }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::recovery::tests::{at, sample};
+
+    #[test]
+    fn stall_belongs_to_the_next_fault_only_if_it_begins_with_that_fault() {
+        let baseline = Baseline {
+            success_min: 0.999,
+            p99_max: Duration::from_secs(2),
+            success: 1.0,
+            p99: Duration::from_millis(400),
+            operations: 500,
+            carried_over: 0,
+        };
+        assert!(baseline.normal_latency() >= Duration::from_millis(400));
+        for (stalled_from, start) in [(9990, 10_000), (9700, 9690)] {
+            let operation = |ms: u64| {
+                let lag = if ms >= stalled_from { 12_000 - ms } else { 0 };
+                Sample {
+                    lag: Duration::from_millis(lag),
+                    ..sample(ms, lag + 1, true)
+                }
+            };
+            let samples = Vec::from_iter((9000..10_100).step_by(10).map(operation));
+            let stalls = Stalls::of(&samples, &baseline, &[at(1000), at(10_000)], |_| false);
+            assert_eq!(stalls.as_outages, [at(start)..at(12_000)]);
+        }
     }
 }

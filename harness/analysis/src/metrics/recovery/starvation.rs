@@ -383,8 +383,7 @@ impl<'a> OneSeries<'a, '_> {
         if around(run[0]).any(contains_run) {
             return Evidence::Contained;
         }
-        let flagged = Vec::from_iter(run.iter().copied().filter(|it| flags.of[*it]));
-        if flagged.is_empty() || !self.is_improbable(&flagged, flags) {
+        if !self.is_improbable(run, flags) {
             return Evidence::Chance;
         }
         // An interruption this long would have met the series anyway.
@@ -405,7 +404,10 @@ impl<'a> OneSeries<'a, '_> {
         if is_brief || matches!(self.key, Key::Shard(_)) {
             return false;
         }
-        let incident = flags.incidents[run[0]];
+        let run = Vec::from_iter(run.iter().copied().filter(|it| flags.of[*it]));
+        let Some(incident) = run.first().map(|it| flags.incidents[*it]) else {
+            return false;
+        };
         if flags.is_persistent[incident as usize][self.kind] && incident == flags.incidents[run[run.len() - 1]] {
             return true;
         }
@@ -716,6 +718,17 @@ mod tests {
             });
             assert_eq!(found(&samples).2, 1, "{stall:?}");
         }
+    }
+
+    #[test]
+    fn failures_that_run_into_a_stall_are_not_brief() {
+        let samples = traffic(4, |ms, sample| {
+            sample.ok = sample.session != 0 || !(3000..3200).contains(&ms);
+            if (3200..3500).contains(&ms) {
+                (sample.lag, sample.done) = (at(3800).since(at(ms)), at(3802));
+            }
+        });
+        assert_eq!(found(&samples).2, 1);
     }
 
     #[test]
