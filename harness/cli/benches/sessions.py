@@ -23,8 +23,7 @@ def peaks(firedrill, users, directory):
     driver = ["sh", "-c", 'echo $$ >"$0"; exec firedrill-driver mqtt --keepalive 60', str(pid_file)]
     scenario.write_text(json.dumps({
         "version": 2, "name": "sessions", "description": "Every session sends and receives.",
-        "system": {"preset": "mosquitto", "driver": driver, "driver_network": "nodes",
-                   "listens": {"client": 1883}, "env": {"CONFIG": "listener 1883 {ip}"}},
+        "system": {"preset": "mosquitto", "driver": driver, "driver_network": "nodes", "listens": {"client": 1883}},
         "load": [{"send": {"users": users}, "rate": "1000/s", "probe": "20/s"}],
         "steady_state": {"for": "10s"},
     }))
