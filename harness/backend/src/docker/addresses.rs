@@ -7,6 +7,7 @@
 use std::{
     io::ErrorKind,
     net::{IpAddr, SocketAddr, TcpListener},
+    time::Duration,
 };
 
 use bollard::{
@@ -14,10 +15,12 @@ use bollard::{
     models::{EndpointSettings, HostConfig, NetworkConnectRequest, NetworkCreateRequest},
     query_parameters::{InspectContainerOptions, InspectNetworkOptions},
 };
+use firedrill_core::base::RunClock;
 use testcontainers::ImageExt as _;
 
 use crate::{
     BackendError, Plane,
+    connect::{ConnectOutcome, Dialer, connect},
     docker_api::{
         engine::{self, Owner, failed},
         image,
@@ -29,6 +32,10 @@ use crate::{
 const FIRST_PORT: u16 = 10_000;
 /// Maximum addresses per node.
 const PORTS_MAX: u16 = 1024;
+/// Maximum wait for a new address to answer this machine.
+const REACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two attempts to reach a new address.
+const REACH_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An internal Docker network.
 #[derive(Clone, Debug)]
@@ -77,6 +84,25 @@ pub(super) fn is_local(address: IpAddr) -> bool {
     !TcpListener::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
+/// Waits until `ip` answers a connection attempt from this machine.
+///
+/// Docker reuses subnets, so a closed socket of an earlier run may have sent a packet to `ip` just before the address
+/// existed. If the last ARP request for that packet went unanswered, Linux also fails the connections of the next second.
+async fn wait_until_reachable(node: &str, ip: IpAddr, clock: RunClock) -> Result<(), BackendError> {
+    let until = clock.now().plus(REACH_TIMEOUT);
+    while let ConnectOutcome::NoAnswer = connect((ip, FIRST_PORT).into(), &Dialer::default(), clock).await {
+        if clock.now() >= until {
+            return Err(BackendError::Limit(format!(
+                "this machine got no answer from the address {ip} of node `{node}` within {} s; check that no firewall \
+                 or VPN takes the traffic to Docker's networks",
+                REACH_TIMEOUT.as_secs()
+            )));
+        }
+        clock.sleep(REACH_INTERVAL).await;
+    }
+    Ok(())
+}
+
 /// The networks of one system.
 #[derive(Clone, Debug)]
 pub(super) struct Networks {
@@ -115,6 +141,7 @@ impl Addresses {
         networks: &Networks,
         node: &str,
         aliases: Vec<String>,
+        clock: RunClock,
     ) -> Result<Self, BackendError> {
         let what = format!("create the container that holds the addresses of node `{node}`");
         let mut image = containers.image(&image::base()).await?.image;
@@ -145,6 +172,9 @@ impl Addresses {
         let (Some(on_clients), Some(on_nodes)) = (on(&networks.clients), on(&networks.nodes)) else {
             return Err(BackendError::Limit(format!("failed to {what}: it has no IP address")));
         };
+        for ip in [on_clients, on_nodes] {
+            wait_until_reachable(node, ip, clock).await?;
+        }
         Ok(Self {
             container: id.to_owned(),
             on_clients,

@@ -198,7 +198,9 @@ impl DockerBackend {
             // The name of a system leads to its first node.
             let system = system_of(node).filter(|it| all.keys().all(|other| system_of(other) != Some(it)));
             let aliases = [Some(node), system].into_iter().flatten().map(str::to_owned).collect();
-            let create_holder = async move { Addresses::create_holder(&containers, &networks, &name, aliases).await };
+            let clock = self.config.clock;
+            let create_holder =
+                async move { Addresses::create_holder(&containers, &networks, &name, aliases, clock).await };
             let holder = self.run_uncancelled(create_holder).await?;
             let mut node_by_ip = lock(&self.node_by_ip);
             for address in [holder.on_clients, holder.on_nodes] {

@@ -89,3 +89,22 @@ pub(super) async fn direct_connection_between_containers_is_a_bypass() {
     assert!(text.starts_with("n1 and n2 use the direct connection"), "{text}");
     assert!(text.ends_with(&format!("-> {n2}")), "{text}");
 }
+
+/// A closed socket of an earlier run on the same subnet sends such packets.
+#[cfg(feature = "docker")]
+pub(super) async fn new_address_is_reachable_after_a_stray_packet() {
+    use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+
+    let rig = Rig::on("docker").await;
+    let IpAddr::V4(first) = rig.node("n1", "relay").await.listens[1].ip() else {
+        panic!("Docker's networks use IPv4 by default");
+    };
+    let next = Ipv4Addr::from_bits(first.to_bits() + 1);
+    UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"x", (next, 9)).unwrap();
+    // Linux sends its last ARP request after 2 s, and gives up after 3 s.
+    tokio::time::sleep(std::time::Duration::from_millis(2050)).await;
+    let second = rig.node("n2", "relay").await.listens[1];
+    assert_eq!(second.ip(), next);
+    let error = with_timeout(TcpStream::connect(second)).await.unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
+}

@@ -95,7 +95,7 @@ pub(crate) fn tests() -> Vec<Test> {
             running_container_is_a_node_and_stays_with_the_test);
         add!([RedisImage], user_data: host_paths_are_read_only_without_opt_in);
         add!([Docker], nodes: limit_set_during_start_takes_effect);
-        add!([Docker], links: direct_connection_between_containers_is_a_bypass);
+        add!([Docker], links: direct_connection_between_containers_is_a_bypass, new_address_is_reachable_after_a_stray_packet);
         add!([], suite: skips_scenarios_without_a_docker_engine);
         add!([], server_faults: clock_faults_are_refused_in_containers);
     }

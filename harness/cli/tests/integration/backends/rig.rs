@@ -191,6 +191,11 @@ impl Drop for Rig {
         let tear_down = || tokio::task::block_in_place(|| crate::runner::block_on(self.backend.tear_down()));
         let report = tear_down();
         if std::thread::panicking() {
+            // The directory is about to be removed.
+            for log in std::fs::read_dir(self.dir.join("logs")).into_iter().flatten().flatten() {
+                let text = std::fs::read_to_string(log.path()).unwrap_or_default();
+                eprintln!("{}:\n{text}", log.file_name().display());
+            }
             return;
         }
         assert_eq!(report.unwrap().left, [""; 0]);

@@ -85,10 +85,10 @@ fn relay(clients: &str, nodes: &str) {
             let mut from = BufReader::new(stream.try_clone()?);
             let mut line = String::new();
             from.by_ref().take(64).read_line(&mut line)?;
-            let to = TcpStream::connect(line.trim())?;
+            let to = TcpStream::connect(line.trim()).inspect_err(|error| eprintln!("{}: {error}", line.trim()))?;
             let (back, answers) = (stream, to.try_clone()?);
             std::thread::spawn(move || {
-                let _ = io::copy(&mut &answers, &mut &back);
+                let _ = io::copy(&mut &answers, &mut &back).inspect_err(|error| eprintln!("{}: {error}", line.trim()));
                 back.shutdown(Shutdown::Both)
             });
             io::copy(&mut from, &mut &to)
