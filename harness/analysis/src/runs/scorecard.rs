@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     checks::Verdict,
     metrics::Measurement,
-    verdict::{BudgetVerdict, RunAnalysis, headline::slowest_recoveries},
+    verdict::{
+        BudgetVerdict, RunAnalysis,
+        headline::{run_rows, slowest_recoveries},
+    },
     window::History,
 };
 
@@ -45,7 +48,7 @@ pub struct ScorecardRow {
 }
 
 /// The headline results of a run.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct ScorecardRun {
     /// The run's directory, relative to the scorecard's.
     pub dir: String,
@@ -58,6 +61,11 @@ pub struct ScorecardRun {
     pub headline: [String; 3],
     /// `None` unless the system recovered and the time was measured.
     pub time_to_recover_ms: Option<f64>,
+    /// The downtime of the worst class. `None` unless the system recovered and the downtime was measured.
+    pub downtime_ms: Option<f64>,
+    /// Writes that were acknowledged. It is 0 if `lost` is `None`.
+    #[serde(default)]
+    pub acknowledged: u64,
     /// Acknowledged writes that were lost. `None` if that is not known.
     pub lost: Option<u64>,
     /// The violated checks and the exceeded budgets.
@@ -81,6 +89,11 @@ impl ScorecardRow {
     pub fn of(outage: &str, dir: String, exit: Exit, analysis: &RunAnalysis, headline: [String; 3]) -> Self {
         let times = slowest_recoveries(analysis).into_iter().map(|it| it.time);
         let slowest = times.fold(Measurement::None, Measurement::longer);
+        let downtimes = run_rows(analysis).map(|it| match it.time_to_recover_ms {
+            // The outage outlasted the run, so the measured downtime is only a part of it.
+            Measurement::Never => Measurement::Never,
+            _ => it.downtime_ms,
+        });
         let had_fault = analysis.faults.iter().any(|it| it.effective_ms.is_some());
         let checks = analysis.findings.iter().filter(|it| it.verdict == Verdict::Fail);
         let budgets = analysis.budgets.iter().filter(|it| it.verdict == BudgetVerdict::Fail);
@@ -106,6 +119,8 @@ impl ScorecardRow {
                     .collect(),
                 headline,
                 time_to_recover_ms: slowest.value().filter(|_| had_fault),
+                downtime_ms: downtimes.fold(Measurement::None, Measurement::longer).value(),
+                acknowledged: loss.map_or(0, |it| it.acknowledged),
                 lost: loss.map(|it| it.lost),
                 failures: checks
                     .map(|it| it.name.to_owned())
@@ -241,13 +256,8 @@ mod tests {
     fn card(runs: &[(OutageVerdict, Option<u64>)]) -> Scorecard {
         let row = |&(verdict, lost)| ScorecardRow {
             run: Some(ScorecardRun {
-                dir: "x/1".to_owned(),
-                description: String::new(),
-                nodes_hit: BTreeSet::new(),
-                headline: Default::default(),
-                time_to_recover_ms: None,
                 lost,
-                failures: BTreeSet::new(),
+                ..ScorecardRun::default()
             }),
             ..ScorecardRow::without_run("x", verdict, "<b>".to_owned())
         };
