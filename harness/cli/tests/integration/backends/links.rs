@@ -102,7 +102,7 @@ pub(super) async fn new_address_is_reachable_after_a_stray_packet() {
     let next = Ipv4Addr::from_bits(first.to_bits() + 1);
     UdpSocket::bind("0.0.0.0:0").unwrap().send_to(b"x", (next, 9)).unwrap();
     // Linux sends its last ARP request after 2 s, and gives up after 3 s.
-    tokio::time::sleep(std::time::Duration::from_millis(2050)).await;
+    rig.clock.sleep(std::time::Duration::from_millis(2050)).await;
     let second = rig.node("n2", "relay").await.listens[1];
     assert_eq!(second.ip(), next);
     let error = with_timeout(TcpStream::connect(second)).await.unwrap_err();
