@@ -26,7 +26,8 @@ HERE = pathlib.Path(__file__).resolve().parent
 # For each system, the command that prints its version unless its log does, and how many seconds a fault lasts: longer than its failover.
 SYSTEMS = {
     "nats": ("nats-server --version", {"kill": 10, "freeze": 10, "partition": 10}),
-    "rabbitmq": ("rabbitmqctl version", {"kill": 3, "freeze": 15, "partition": 15}),
+    # `rabbitmqctl version` would leave an epmd running.
+    "rabbitmq": (None, {"kill": 3, "freeze": 15, "partition": 15}),
     "postgres": ("postgres --version", {"kill": 4, "freeze": 4, "partition": 4}),
     "valkey": ("valkey-server --version", {"kill": 5, "freeze": 5, "partition": 5}),
     "etcd": ("etcd --version", {"kill": 4, "freeze": 4, "partition": 4}),
@@ -34,7 +35,7 @@ SYSTEMS = {
     "patroni": ("patroni --version", {"kill": 25}),
     "ejabberd": (None, {"kill": 3}),
     "mosquitto": ("mosquitto -h", {"kill": 3}),
-    "rabbitmq-mqtt": ("rabbitmqctl version", {"kill": 3}),
+    "rabbitmq-mqtt": (None, {"kill": 3}),
     "valkey-cluster": ("valkey-server --version", {}),
     "pgbouncer": ("pgbouncer --version", {}),
     "haproxy": ("haproxy -v", {}),
@@ -208,7 +209,7 @@ def run(args, cell):
     options += ["--resume"] * (directory / "batch").exists()
     with (directory / "batch.log").open("a") as log:
         code = subprocess.call([args.firedrill, "run", *scenario, *options], stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    from_logs = shlex.join(["grep", "-rIhoE", "--include=*.log", f"{cell.system} [0-9.]+", str(directory / "batch")])
+    from_logs = shlex.join(["grep", "-rIhoiE", "--include=*.log", f"{cell.system.removesuffix('-mqtt')} [0-9.]+", str(directory / "batch")])
     version = re.search(r"\d+(\.\d+)+", subprocess.getoutput(SYSTEMS[cell.system][0] or from_logs))
     (directory / "version").write_text(version[0] if version else "")
 
