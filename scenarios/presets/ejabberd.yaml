@@ -46,6 +46,8 @@ system:
           ip_access: all
         mod_stream_mgmt:
           resend_on_timeout: true
+          # A login receives all stored messages at once, and these have no limit either.
+          max_ack_queue: infinity
       $CONFIG
       END
   command: [ejabberdctl, foreground]
