@@ -90,7 +90,7 @@ pub(super) async fn direct_connection_between_containers_is_a_bypass() {
     assert!(text.ends_with(&format!("-> {n2}")), "{text}");
 }
 
-/// A closed socket of an earlier run on the same subnet sends such packets.
+/// The packet is sent before the address exists, and leaves an ARP lookup pending that is about to fail.
 #[cfg(feature = "docker")]
 pub(super) async fn new_address_is_reachable_after_a_stray_packet() {
     use std::net::{IpAddr, Ipv4Addr, UdpSocket};
