@@ -24,6 +24,8 @@ use crate::{BackendError, NodeSpec};
 
 /// File name of the library in the clocks' directory.
 const LIBRARY: &str = "libfaketime.so";
+/// How many calls of [`WallClocks::was_read`] a worker's later process has for its first read of the clock.
+const LATE_CHECKS_MAX: u32 = 20;
 
 /// The wall clocks of a backend's nodes.
 pub trait WallClocks: Send + Sync {
@@ -51,7 +53,8 @@ pub trait WallClocks: Send + Sync {
     /// Returns whether a server among `pids`, the processes of `node`, has read its wall clock since an earlier call with
     /// this `watch` found it. A server is a process with a socket on one of the node's ports, so a wrapper script or a
     /// helper does not count. On a worker, no port shows which process does the work. So each process with a TCP or UDP
-    /// socket must have read the clock, and the worker's first process must be one of them. Blocks briefly.
+    /// socket must have read the clock, and the worker's first process must be one of them. A process that opens its socket after
+    /// that must read the clock within 20 calls, or the result is `false` again until it does. Blocks briefly.
     ///
     /// # Errors
     /// Fails if the node has no clock of its own or a server's memory may not be read.
@@ -86,10 +89,21 @@ struct NodeClock {
 /// The state of [`WallClocks::was_read`] for one node and fault.
 #[derive(Debug, Default)]
 pub struct ClockWatch {
-    /// The node's server processes, each with the first version of the offset file that counts as evidence.
-    servers: BTreeMap<u32, u32>,
+    /// The node's server processes.
+    servers: BTreeMap<u32, Server>,
     /// All of the node's processes at the previous call.
     pids: Vec<u32>,
+    /// Whether a call has returned `true`.
+    was_confirmed: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Server {
+    /// The first version of the offset file that counts as evidence.
+    first_version: u32,
+    has_read: bool,
+    /// How many calls have looked for that evidence.
+    checks: u32,
 }
 
 impl WallClocks for FakeTime {
@@ -129,33 +143,40 @@ impl WallClocks for FakeTime {
 
     fn was_read(&self, node: &str, pids: &[u32], watch: &mut ClockWatch) -> Result<bool, BackendError> {
         let ports = self.with(node, |clock| Ok(clock.ports.clone()))?;
+        if watch.was_confirmed && !ports.is_empty() {
+            return Ok(true);
+        }
         watch.servers.retain(|pid, _| pids.contains(pid));
-        let mut have_read = Vec::new();
-        for (pid, first) in &watch.servers {
+        for (pid, server) in watch.servers.iter_mut().filter(|(_, it)| !it.has_read) {
             let version = readers::version_read(*pid, &self.library());
-            if version.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))? >= Some(*first) {
-                have_read.push(*pid);
-            }
+            let version = version.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))?;
+            (server.has_read, server.checks) = (version >= Some(server.first_version), server.checks + 1);
         }
         let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
         let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
         let earlier = std::mem::replace(&mut watch.pids, pids.to_vec());
-        let is_confirmed = if ports.is_empty() {
-            // A process that has only just started is not awaited, or a script's short commands would never let this end.
-            let all_have_read = have_read.len() == watch.servers.len() && !new.iter().any(|pid| earlier.contains(pid));
-            all_have_read && readers::oldest(pids).is_some_and(|pid| have_read.contains(&pid))
+        let mut servers = watch.servers.values();
+        let is_confirmed = if !ports.is_empty() {
+            servers.any(|it| it.has_read)
+        } else if watch.was_confirmed {
+            servers.all(|it| it.has_read || it.checks < LATE_CHECKS_MAX)
         } else {
-            !have_read.is_empty()
+            // A process that has only just started is not awaited, or a script's short commands would never let this end.
+            let all_have_read = servers.all(|it| it.has_read) && !new.iter().any(|pid| earlier.contains(pid));
+            all_have_read && readers::oldest(pids).is_some_and(|pid| watch.servers.contains_key(&pid))
         };
-        if is_confirmed {
-            return Ok(true);
-        }
+        watch.was_confirmed |= is_confirmed;
         if !new.is_empty() {
             // The library also reads the file when a program starts, so only a later version counts.
-            let version = self.with(node, |clock| clock.write().map(|()| clock.version))?;
-            watch.servers.extend(new.into_iter().map(|pid| (pid, version)));
+            let first_version = self.with(node, |clock| clock.write().map(|()| clock.version))?;
+            let server = Server {
+                first_version,
+                has_read: false,
+                checks: 0,
+            };
+            watch.servers.extend(new.into_iter().map(|pid| (pid, server)));
         }
-        Ok(false)
+        Ok(is_confirmed)
     }
 
     fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {

@@ -31,8 +31,8 @@ pub fn unsupported(path: &Path) -> Option<&'static str> {
         .then_some("links libjemalloc, which libfaketime does not support")
 }
 
-/// Describes why process `pid` does not get its time from `library`. Returns `None` if it does, or has exited. Programs
-/// below `disk` are not opened, because the harness serves that file system itself.
+/// Describes why process `pid` does not get its time from `library`. Returns `None` if it does, has exited or is still loading its
+/// libraries. Programs below `disk` are not opened, because the harness serves that file system itself.
 pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Option<String> {
     let proc = PathBuf::from(format!("/proc/{pid}"));
     let exe = proc.join("exe");
@@ -43,12 +43,14 @@ pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Optio
         }
         Err(_) => return None,
     };
-    let loaded = String::from_utf8_lossy(&maps).contains(&*library.to_string_lossy());
+    let maps = String::from_utf8_lossy(&maps);
+    // The C library is mapped after the preloaded ones. The list ends before the stack if the process exits meanwhile.
+    let has_started = ["/libc.so", "/libc-", "/ld-musl"].iter().any(|it| maps.contains(it)) && maps.contains("[stack]");
     let reason = if disk.is_some_and(|disk| program.starts_with(disk)) {
         "is on the FUSE disk and cannot be inspected"
     } else if let Some(reason) = unsupported(&exe) {
         reason
-    } else if loaded || maps.is_empty() {
+    } else if !has_started || maps.contains(&*library.to_string_lossy()) {
         return None;
     } else {
         "has not loaded libfaketime; it must keep LD_PRELOAD and be allowed to execute files in the run directory"

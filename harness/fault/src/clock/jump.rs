@@ -45,7 +45,13 @@ impl FaultKind for ClockJump {
 impl Injector for ClockJump {
     async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
         let Evidence { at, text } = shift::shift(fault, self.offset).await?;
-        let unread = shift::await_reads(fault.clone(), fault.clock().sleep(READ_TIMEOUT)).await;
+        let (clock, end) = (fault.clock(), at.plus(READ_TIMEOUT));
+        let unread = shift::watch(fault.clone(), clock.sleep_until(end), shift::Until::AllRead).await;
+        if unread.is_empty() && !clock.is_virtual() {
+            // Later steps do not wait for this. It looks for processes that start without the offset.
+            let rest = async move { clock.sleep_until(end).await };
+            tokio::spawn(shift::watch(fault.clone(), rest, shift::Until::End));
+        }
         let text = format!("{text}; {}", shift::confirm_reads(fault, &unread));
         Ok(Injected::once(Evidence { at, text }))
     }

@@ -8,11 +8,10 @@ use firedrill_core::base::virtual_time;
 use super::offset::ClockOffset;
 use crate::prelude::*;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Inspections of a node before it counts as unaffected. A process that is just starting has no library loaded yet.
+/// A new process is inspected at each of this many checks, and then once in this many, because it may start another program.
 const INSPECTIONS: u32 = 5;
-/// Interval between checks whether the nodes have read their clocks.
-const READ_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between two checks of a node's processes.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The nodes that are not known to have read their shifted clock, each with the error that prevented the last check.
 pub(super) type Unread = BTreeMap<NodeName, Option<BackendError>>;
@@ -25,24 +24,29 @@ pub(super) async fn shift(fault: &FaultContext, offset: ClockOffset) -> Result<E
     }
     inspect(fault).await?;
     let (nodes, mechanism) = (fault.targets().join(", "), clocks.mechanism());
-    Ok((at, format!("{offset} on {nodes}, whose processes all use {mechanism}")).into())
+    Ok((
+        at,
+        format!("{offset} on {nodes}, whose running processes all use {mechanism}"),
+    )
+        .into())
 }
 
 /// Fails if a process of a running target cannot see its node's clock offset.
 pub(super) async fn inspect(fault: &FaultContext) -> Result<(), BoxError> {
     for node in fault.targets() {
-        for remaining in (0..INSPECTIONS).rev() {
-            let (backend, name) = (Arc::clone(&fault.nodes().backend), node.clone());
-            let inspect = move || backend.wall_clocks()?.unaffected(&name, &backend.pids()?.pids(&name)?);
-            match virtual_time::blocking(inspect).await? {
-                Ok(None) | Err(BackendError::NotRunning { .. }) => break,
-                Ok(Some(_)) if remaining > 0 => fault.clock().sleep(POLL_INTERVAL).await,
-                Ok(Some(reason)) => return Err(format!("the clock of {node} cannot be shifted: {reason}").into()),
-                Err(error) => return Err(error.into()),
-            }
+        let (backend, name) = (Arc::clone(&fault.nodes().backend), node.clone());
+        let inspect = move || backend.wall_clocks()?.unaffected(&name, &backend.pids()?.pids(&name)?);
+        match virtual_time::blocking(inspect).await? {
+            Ok(None) | Err(BackendError::NotRunning { .. }) => {}
+            Ok(Some(reason)) => return Err(cannot_shift(node, &reason).into()),
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())
+}
+
+fn cannot_shift(node: &str, reason: &str) -> String {
+    format!("the clock of {node} cannot be shifted: {reason}")
 }
 
 /// Marks the run inconclusive for each node that has not read its clock, and describes the result.
@@ -63,40 +67,84 @@ pub(super) fn confirm_reads(fault: &FaultContext, unread: &Unread) -> String {
     Vec::from_iter(fault.targets().iter().map(confirm)).join("; ")
 }
 
-/// Waits until all targets have read their clocks or `end` resolves.
-pub(super) async fn await_reads(fault: FaultContext, end: impl Future) -> Unread {
+/// When [`watch`] returns.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Until {
+    /// As soon as all targets have read their clocks.
+    AllRead,
+    End,
+}
+
+/// What the checks of one node have seen so far.
+#[derive(Default)]
+struct NodeWatch {
+    clock: ClockWatch,
+    /// How many checks have seen each running process.
+    inspections: BTreeMap<u32, u32>,
+}
+
+/// Checks the targets until `end` resolves, or sooner as `until` says. Marks the run inconclusive if a target starts a process
+/// that cannot see its clock offset.
+pub(super) async fn watch(fault: FaultContext, end: impl Future, until: Until) -> Unread {
     let (backend, clock) = (&fault.nodes().backend, fault.clock());
     let mut unread: Unread = fault.targets().iter().map(|node| (node.clone(), None)).collect();
-    let mut watches: BTreeMap<NodeName, ClockWatch> = BTreeMap::new();
-    let (mut end, mut ended) = (std::pin::pin!(end), false);
+    let mut watches: BTreeMap<NodeName, NodeWatch> = BTreeMap::new();
+    let (mut end, mut ended, mut is_complete) = (std::pin::pin!(end), false, true);
+    // A simulated node starts no processes, so one read settles it.
+    let is_settled_by_read = until == Until::AllRead || clock.is_virtual();
     loop {
-        for node in Vec::from_iter(unread.keys().cloned()) {
-            match was_read(backend, &node, watches.entry(node.clone()).or_default()).await {
-                Ok(true) => drop(unread.remove(&node)),
-                Ok(false) | Err(BackendError::NotRunning { .. }) => {}
-                Err(error) => drop(unread.insert(node, Some(error))),
+        for node in fault.targets() {
+            if is_settled_by_read && !unread.contains_key(node) {
+                continue;
+            }
+            match check(backend, node, watches.entry(node.clone()).or_default()).await {
+                Ok((was_read, unaffected)) => {
+                    match was_read {
+                        true => drop(unread.remove(node)),
+                        false => drop(unread.entry(node.clone()).or_default()),
+                    }
+                    if let Some(reason) = unaffected.filter(|_| is_complete) {
+                        fault.record_inconclusive(&format!("was incomplete: {}", cannot_shift(node, &reason)));
+                        is_complete = false;
+                    }
+                }
+                Err(BackendError::NotRunning { .. }) => {}
+                Err(error) => drop(unread.entry(node.clone()).and_modify(|it| *it = Some(error))),
             }
         }
-        if ended || unread.is_empty() {
+        if ended || (is_settled_by_read && unread.is_empty()) {
             return unread;
         }
         ended = tokio::select! {
             biased;
             _ = &mut end => true,
-            () = clock.sleep(READ_INTERVAL) => false,
+            () = clock.sleep(CHECK_INTERVAL) => false,
         };
     }
 }
 
-async fn was_read(backend: &Arc<dyn Backend>, node: &str, watch: &mut ClockWatch) -> Result<bool, BackendError> {
+/// Returns whether the node has read its clock, and describes a process that cannot see the offset.
+async fn check(
+    backend: &Arc<dyn Backend>,
+    node: &str,
+    watch: &mut NodeWatch,
+) -> Result<(bool, Option<String>), BackendError> {
     let (backend, node, mut moved) = (Arc::clone(backend), node.to_owned(), std::mem::take(watch));
     let check = move || {
-        let pids = backend.pids()?.pids(&node)?;
-        Ok::<_, BackendError>((backend.wall_clocks()?.was_read(&node, &pids, &mut moved)?, moved))
+        let mut look = || {
+            let (clocks, pids) = (backend.wall_clocks()?, backend.pids()?.pids(&node)?);
+            let count = |pid: &u32| (*pid, moved.inspections.get(pid).map_or(1, |it| it.saturating_add(1)));
+            moved.inspections = pids.iter().map(count).collect();
+            let due = moved
+                .inspections
+                .iter()
+                .filter(|(_, count)| **count <= INSPECTIONS || count.is_multiple_of(INSPECTIONS));
+            let unaffected = clocks.unaffected(&node, &Vec::from_iter(due.map(|(pid, _)| *pid)))?;
+            Ok((clocks.was_read(&node, &pids, &mut moved.clock)?, unaffected))
+        };
+        (look(), moved)
     };
-    let read;
-    (read, *watch) = virtual_time::blocking(check)
-        .await
-        .map_err(|_| BackendError::Closed)??;
-    Ok(read)
+    let result;
+    (result, *watch) = virtual_time::blocking(check).await.map_err(|_| BackendError::Closed)?;
+    result
 }

@@ -55,7 +55,10 @@ impl Injector for Skew {
     async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
         let evidence = shift::shift(fault, self.offset).await?;
         let (stop, stopped) = oneshot::channel();
-        self.watch = Some((stop, tokio::spawn(shift::await_reads(fault.clone(), stopped))));
+        self.watch = Some((
+            stop,
+            tokio::spawn(shift::watch(fault.clone(), stopped, shift::Until::End)),
+        ));
         Ok(Injected::Active(evidence))
     }
 

@@ -269,6 +269,14 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
         (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.5
          exec 4<>/dev/udp/127.0.0.1/9; echo >wake; exec sleep 100) &
         exec 3<>/dev/udp/127.0.0.1/9; read <wake; : $EPOCHSECONDS";
+    // This child opens its socket only after the shell has been seen to read the clock.
+    let later_socket = "end=$((EPOCHSECONDS + 1800))
+        (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.6; exec 4<>/dev/udp/127.0.0.1/9; exec sleep 100) &
+        exec 3<>/dev/udp/127.0.0.1/9";
+    // A helper without the library runs in the middle of the fault, but not at its start or its heal.
+    let brief_helper = "end=$((EPOCHSECONDS + 1800))
+        (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.6; env -i sleep 0.6) &
+        exec 3<>/dev/udp/127.0.0.1/9";
     // Without a socket, the shell could be a wrapper around the real worker.
     for (connect, code, reason) in [
         ("exec 3<>/dev/udp/127.0.0.1/9", 0, None),
@@ -281,9 +289,11 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
             Some("did not read its wall clock"),
         ),
         (late_socket, 5, Some("did not read its wall clock")),
+        (later_socket, 5, Some("did not read its wall clock")),
+        (brief_helper, 5, Some("has not loaded libfaketime")),
     ] {
         let skew = json!({ "target": "worker.n1", "offset": "1h" });
-        let steps = json!([{ "at": "0s", "clock_skew": skew, "heal_after": "2s" }]);
+        let steps = json!([{ "at": "0s", "clock_skew": skew, "heal_after": "3s" }]);
         let mut scenario = scenario("{db.n1.address:client}", steps);
         let script = format!("{connect}; while sleep 0.1; do echo working at $EPOCHSECONDS; done");
         scenario["systems"]["worker"] =
