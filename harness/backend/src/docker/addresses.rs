@@ -88,9 +88,9 @@ pub(super) fn is_local(address: IpAddr) -> bool {
 ///
 /// Docker reuses subnets, so a closed socket of an earlier run may have sent a packet to `ip` just before the address
 /// existed. If the last ARP request for that packet went unanswered, Linux also fails the connections of the next second.
-async fn wait_until_reachable(node: &str, ip: IpAddr, clock: RunClock) -> Result<(), BackendError> {
+async fn wait_until_reachable(node: &str, ip: IpAddr, dialer: &Dialer, clock: RunClock) -> Result<(), BackendError> {
     let until = clock.now().plus(REACH_TIMEOUT);
-    while let ConnectOutcome::NoAnswer = connect((ip, FIRST_PORT).into(), &Dialer::default(), clock).await {
+    while let ConnectOutcome::NoAnswer = connect((ip, FIRST_PORT).into(), dialer, clock).await {
         if clock.now() >= until {
             return Err(BackendError::Limit(format!(
                 "this machine got no answer from the address {ip} of node `{node}` within {} s; check that no firewall \
@@ -173,7 +173,7 @@ impl Addresses {
             return Err(BackendError::Limit(format!("failed to {what}: it has no IP address")));
         };
         for ip in [on_clients, on_nodes] {
-            wait_until_reachable(node, ip, clock).await?;
+            wait_until_reachable(node, ip, &Dialer::default(), clock).await?;
         }
         Ok(Self {
             container: id.to_owned(),
@@ -198,5 +198,30 @@ impl Addresses {
             self.on_nodes
         };
         Ok((on, port).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn new_address_is_awaited_for_ten_seconds() {
+        for (answers_after_s, ends_after_s, is_reached) in [(0, 0, true), (3, 3, true), (60, 10, false)] {
+            let clock = RunClock::start_virtual();
+            let seconds = move || clock.now().as_millis_f64() as u64 / 1000;
+            let dialer = Dialer::new(move |_| {
+                let error = match seconds() < answers_after_s {
+                    true => ErrorKind::HostUnreachable,
+                    false => ErrorKind::ConnectionRefused,
+                };
+                Box::pin(std::future::ready(Err(error.into())))
+            });
+            let result = wait_until_reachable("n2", [172, 18, 0, 3].into(), &dialer, clock).await;
+            assert_eq!((seconds(), result.is_ok()), (ends_after_s, is_reached));
+            if let Err(error) = result {
+                assert!(error.to_string().contains("172.18.0.3 of node `n2`"), "{error}");
+            }
+        }
     }
 }
