@@ -246,12 +246,13 @@ mod tests {
     use firedrill_core::{
         base::Nanos,
         history::{
-            Event, ProcessChange, ProcessEvent,
+            Class, Event, Outcome, ProcessChange, ProcessEvent,
             synthetic::{Effect, OutageSpec, Script},
         },
     };
 
     use super::{OutageChange::*, OutageVerdict::*, *};
+    use crate::verdict::analyze_events;
 
     fn card(runs: &[(OutageVerdict, Option<u64>)]) -> Scorecard {
         let row = |&(verdict, lost)| ScorecardRow {
@@ -298,6 +299,28 @@ mod tests {
             .failures
             .insert("reorder".to_owned());
         assert_eq!(card(&[failed]).compare(&other)[0].change, Worse);
+    }
+
+    #[test]
+    fn row_has_the_downtime_only_if_the_system_recovered() {
+        let row = |outages: &[(u64, u64)]| {
+            let script = Script {
+                outages: Vec::from_iter(outages.iter().map(|it| OutageSpec::ms(it.0, it.1, Effect::Refuse))),
+                retries: 0,
+                ..Script::default()
+            };
+            let events = script.events();
+            let is_ack =
+                |event: &&Event| matches!(event, Event::Op(it) if it.class == Class::Send && it.outcome == Outcome::Ok);
+            let acks = events.iter().filter(is_ack).count() as u64;
+            let analysis = analyze_events(script.header(), events, None);
+            let row = ScorecardRow::of("x", String::new(), Exit::Pass, &analysis, Default::default());
+            let run = row.run.unwrap();
+            assert_eq!((run.lost, run.acknowledged), (Some(0), acks));
+            run.downtime_ms.map(|ms| (ms / 500.0).round() / 2.0)
+        };
+        assert_eq!(row(&[(5000, 6000), (9000, 11_000)]), Some(3.0));
+        assert_eq!(row(&[(5000, 6000), (9000, 17_000)]), None);
     }
 
     #[test]
