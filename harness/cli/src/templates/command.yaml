@@ -7,7 +7,7 @@ description: A node of my service is killed; the others keep serving.
 system:
   kind: command
   nodes: 3                                # named n1, n2, n3; or list their names
-  # {name}, {dir} (the node's data directory), {zone}, {port:NAME} and {peers} are filled in.
+  # {name}, {dir} (the node's data directory), {zone}, {port:client} and {peers} are filled in.
   command: [my-server, --name, "{name}", --data, "{dir}", --listen, "127.0.0.1:{port:client}", --peers, "{peers}"]
   ports: [client, peer]                   # `client` takes the load; the others carry peer traffic
   peers: "{name}={address:peer}"          # once for each node, joined by commas
