@@ -229,7 +229,7 @@ fn mishaps(history: &History, overload: Option<&Overload>) -> Vec<Reason> {
         HarnessKind::NotFenced | HarnessKind::NotReadBack => Some(Cause::NotReadBack.because(&event.text)),
         HarnessKind::OperationTimedOut => Some(Cause::OperationTimedOut.because(&event.text)),
         HarnessKind::Dirty => Some(Cause::CleanupFailed.because(&event.text)),
-        HarnessKind::Failure => Some(Cause::HarnessFailed.because(format!("the harness failed: {}", event.text))),
+        HarnessKind::Failure => Some(Cause::HarnessFailed.because(format!("the run could not go on: {}", event.text))),
         _ => None,
     });
     unhealed.chain(noted).collect()

@@ -98,7 +98,7 @@ fn headline(out: &mut String, analysis: &RunAnalysis, style: Style) -> std::fmt:
         Exit::Inconclusive => "? INCONCLUSIVE: the run is not valid evidence",
         Exit::Interrupted => "? INTERRUPTED",
         Exit::HealFailed => "✘ HEAL FAILED: run `firedrill heal` to clean up this host",
-        _ => "✘ THE HARNESS FAILED",
+        _ => "✘ ERROR: the run could not go on",
     };
     let banner = style.verdict(analysis.verdict, &style.bold(banner));
     writeln!(out)?;
