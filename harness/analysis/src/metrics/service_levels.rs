@@ -2,6 +2,8 @@
 //!
 //! For example, `send.p99 < 50ms` needs the latencies of all sends, and `send[fault:every].success >= 99%` needs the successes and
 //! failures between each fault's effect and its heal.
+//!
+//! An operation that a long stall of the harness delayed might have had the other outcome, and the intervals allow for that.
 
 use std::ops::Range;
 
@@ -17,7 +19,7 @@ use firedrill_core::{
 
 use super::{
     Measurement, Quantiles,
-    recovery::{ALL_CLIENTS, RUN, StoredSample, load_window},
+    recovery::{ALL_CLIENTS, BLIP_MAX, LateSends, RUN, StoredSample, load_window},
 };
 use crate::window::{History, LogicalOp, Slices, SystemView};
 
@@ -46,11 +48,21 @@ struct Sums {
 struct Counts {
     all: usize,
     ok: usize,
+    /// The successes and the failures that might have had the other outcome without a stall of the harness.
+    doubtful_ok: usize,
+    doubtful_failed: usize,
 }
 
 impl Counts {
     const fn add(&mut self, other: Self) {
         (self.all, self.ok) = (self.all + other.all, self.ok + other.ok);
+        self.doubtful_ok += other.doubtful_ok;
+        self.doubtful_failed += other.doubtful_failed;
+    }
+
+    /// Returns the number of successes, and its lower and upper limit.
+    const fn successes(self) -> [usize; 3] {
+        [self.ok, self.ok - self.doubtful_ok, self.ok + self.doubtful_failed]
     }
 }
 
@@ -63,6 +75,7 @@ pub(crate) struct ServiceLevel {
     group: Option<String>,
     is_by_fault: bool,
     has_samples: bool,
+    late: LateSends,
     slices: Slices<Sums>,
 }
 
@@ -77,11 +90,16 @@ impl ServiceLevel {
         self.slices.at(cuts, scheduled, |_| Sums::default())
     }
 
-    fn add(&mut self, history: &History, sample: &StoredSample) {
+    fn add(&mut self, history: &History, system: &SystemView, sample: &StoredSample) {
         self.has_samples = true;
+        let effects = history.faults_affecting(system).filter_map(|it| it.effective);
+        let is_doubtful = self.late.is_late(sample.intended, sample.first_left, effects)
+            || (sample.is_timeout && sample.lag > BLIP_MAX.min(sample.latency() / 2));
         let counts = Counts {
             all: 1,
             ok: sample.ok.into(),
+            doubtful_ok: (is_doubtful && sample.ok).into(),
+            doubtful_failed: (is_doubtful && !sample.ok).into(),
         };
         match self.metric {
             Metric::Success => self.slice_at(history, sample.intended).all.add(counts),
@@ -117,19 +135,30 @@ impl ServiceLevel {
             sum.without_lag.merge(&slice.without_lag);
         }
         match self.metric {
-            Metric::Success => ratio(sum.all.ok, sum.all.all),
+            Metric::Success => ratio(sum.all.successes(), sum.all.all),
             Metric::UsersWithinSlo => {
-                let served = sum.users.values().filter(|it| (it.all - it.ok) * 1000 <= it.all);
-                ratio(served.count(), sum.users.len())
+                let served = |limit: usize| {
+                    let is_served = |it: &&Counts| (it.all - it.successes()[limit]) * 1000 <= it.all;
+                    sum.users.values().filter(is_served).count()
+                };
+                ratio([0, 1, 2].map(served), sum.users.len())
             }
             metric if per_mille(metric).is_some() && sum.all.all > 0 => {
                 let rank = (sum.all.all * per_mille(metric).unwrap_or_default())
                     .div_ceil(1000)
                     .max(1)
                     - 1;
-                match sum.latencies.at_rank(rank).zip(sum.without_lag.at_rank(rank)) {
-                    Some(((_, high), (low, _))) => Measurement::millis(millis(high), 0.0).including(millis(low)),
+                let at_rank = |latencies: &mut Quantiles, rank| match latencies.at_rank(rank) {
+                    Some((_, high)) => Measurement::millis(millis(high), 0.0),
                     None => Measurement::Never,
+                };
+                let lowest = sum.without_lag.at_rank(rank.saturating_sub(sum.all.doubtful_failed));
+                match (at_rank(&mut sum.latencies, rank), lowest) {
+                    (_, None) => Measurement::Never,
+                    (Measurement::Never, _) => Measurement::Unresolved,
+                    (seen, Some((low, _))) => seen
+                        .including(millis(low))
+                        .up_to(at_rank(&mut sum.latencies, rank + sum.all.doubtful_ok)),
                 }
             }
             Metric::RefusedP99 => sum
@@ -143,12 +172,17 @@ impl ServiceLevel {
     }
 }
 
-/// Returns `part / whole`, rounded down to millionths.
+/// Returns `part / whole`, rounded down to millionths. `parts` are that part, and its lower and upper limit.
 #[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
-fn ratio(part: usize, whole: usize) -> Measurement {
+fn ratio(parts: [usize; 3], whole: usize) -> Measurement {
+    let [value, low, high] = parts.map(|part| (part as f64 / whole as f64 * 1e6).floor() / 1e6);
     match whole {
         0 => Measurement::Unresolved,
-        _ => Measurement::count((part as f64 / whole as f64 * 1e6).floor() / 1e6),
+        _ => Measurement::Value {
+            value,
+            below: value - low,
+            above: high - value,
+        },
     }
 }
 
@@ -165,6 +199,7 @@ impl ServiceLevels {
                 group: Some(budget.group()).filter(|it| it != ALL_CLIENTS),
                 is_by_fault: budget.fault() != RUN,
                 has_samples: false,
+                late: LateSends::default(),
                 slices: Slices::default(),
             })
         };
@@ -186,7 +221,7 @@ impl ServiceLevels {
         for level in &mut self.0 {
             for (class, sample) in samples {
                 if load.contains(&sample.intended) && level.selects(system, *class, sample.session) {
-                    level.add(history, sample);
+                    level.add(history, system, sample);
                 }
             }
         }

@@ -342,7 +342,7 @@ fn operation_metric(it: &OperationMetrics, expr: &Expr) -> Measurement {
         Metric::Lasted if it.ended_ms.is_none() => Measurement::Never,
         Metric::Lasted => measured(Some(it.lasted_ms), it.lasted_bound_ms),
         #[expect(clippy::cast_precision_loss, reason = "counts of operations are far below 2^52")]
-        Metric::Failed => Measurement::count(it.failed as f64),
+        Metric::Failed => Measurement::count(it.failed as f64).including((it.failed + it.failed_bound) as f64),
         _ => Measurement::Unresolved,
     }
 }

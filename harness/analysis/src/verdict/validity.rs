@@ -350,7 +350,8 @@ fn check_unexplained_outages(history: &History, system: &str, recovered: &System
                 .map(|(effective, _)| *effective)
                 .find(|effective| *effective > outage.from);
             let lasted = end.min(next.unwrap_or(end)).since(outage.from);
-            if lasted >= UNEXPLAINED_MIN {
+            // Without an onset, only the harness was late.
+            if lasted >= UNEXPLAINED_MIN && onset.is_some() {
                 problems.push(format!(
                     "{} left its baseline for {:.0} ms at {:.3} s, and no fault explains it",
                     class.name(),

@@ -12,6 +12,7 @@ mod late_faults;
 mod registers;
 mod script;
 mod sessions;
+mod slow_services;
 mod target;
 
 use std::{

@@ -98,6 +98,11 @@ pub(crate) struct Script {
     poisson: bool,
     probe: Option<f64>,
     timeout: f64,
+    attempts: u32,
+    /// The time that the healthy target takes. [`Script::truth`] assumes [`SERVICE`].
+    pub(crate) service: f64,
+    /// When the harness stalls before the first fault, since the start of the run, and for how long.
+    pub(crate) steady_stall: Option<(f64, f64)>,
     success_percent: f64,
     p99: Option<f64>,
     stable_for: f64,
@@ -195,6 +200,9 @@ impl Script {
             poisson: rng.random_bool(0.2),
             probe: pick(rng, &[None, None, Some(10.0), Some(40.0)]),
             timeout: pick(rng, &[1500.0, PATIENT]),
+            attempts: 1,
+            service: SERVICE,
+            steady_stall: None,
             success_percent: pick(rng, &[50.0, 80.0, 95.0, 99.0, 99.9]),
             p99: pick(rng, &[None, Some(100.0), Some(250.0), Some(1000.0)]),
             stable_for: pick(rng, &[1000.0, 2000.0, 2000.0, 5000.0]),
@@ -342,6 +350,9 @@ impl Script {
                 fault.stall = Some(((edge - between(rng, 0, 150)).max(1.0), between(rng, 20, 200)));
             }
         }
+        if self.seed % 3 == 1 && variant.p99.is_none() {
+            variant.steady_stall = Some((between(rng, 1000, 1500), between(rng, 40, 400)));
+        }
         if self.seed % 12 == 5 && variant.has_replicas() && self.p99.is_some() && !self.poisson {
             let (begin, excess) = (pick(rng, &[2.0, 700.0]), between(rng, 150, 250));
             let (last, end) = (variant.faults.last_mut().unwrap(), begin + self.limit() + excess);
@@ -351,6 +362,39 @@ impl Script {
             (last.stall, last.is_masked) = (Some((begin - 1.0, excess + between(rng, 10, 50))), true);
         }
         variant
+    }
+
+    /// Returns a script whose target may be slow, and whose one fault refuses all operations twice. A stall of the harness
+    /// covers the second time, so that no operation meets it.
+    pub(crate) fn with_hidden_relapse(seed: u64) -> Self {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let (begin, length) = (between(rng, 1800, 2400), between(rng, 260, 400));
+        let fault = Fault {
+            at: 500.0,
+            lasts: 3000.0,
+            effect: Effect::Refuse,
+            scope: Scope::All,
+            on_delivery: false,
+            windows: vec![(0.0, 500.0 * f64::from(seed % 4 != 3)), (begin, begin + length)],
+            election: None,
+            stall: Some((begin - 20.0, length + 40.0)),
+            is_masked: false,
+        };
+        Self {
+            kind: pick(rng, &[Kind::Server, Kind::Store]),
+            nodes: 1,
+            keys: 4,
+            rate: 60.0,
+            poisson: false,
+            timeout: 1500.0,
+            attempts: pick(rng, &[1, 4]),
+            service: [SERVICE, 110.0, 160.0][seed as usize % 3],
+            success_percent: 99.9,
+            p99: Some(1000.0),
+            faults: vec![fault],
+            budgets: Vec::new(),
+            ..Self::new(seed)
+        }
     }
 
     /// Returns the script for a third run of some seeds, in which the faults hit a dependency. Their effects still begin late,
@@ -472,7 +516,7 @@ description: A generated scenario.
 seed: {}
 system: {{ kind: known_truth, nodes: 1, target: {target}{depends_on} }}
 {systems}load:
-  - {{ {load}, rate: {rate}, timeout: {}ms, retry: {{ attempts: 1, base: 1ms, cap: 1ms }}{probe} }}
+  - {{ {load}, rate: {rate}, timeout: {}ms, retry: {{ attempts: {}, base: 1ms, cap: 1ms }}{probe} }}
 steady_state: {{ for: 2s, require: [{require}] }}
 steps:
 {steps}settle: {{ stable_for: {}ms, timeout: {}ms }}
@@ -482,7 +526,7 @@ expect:
   recovery: [{budgets}]
   slo: ['{class}[system:main,fault:1-misbehave].success >= 0%']
 ",
-            self.seed, self.timeout, self.stable_for, self.settle_timeout
+            self.seed, self.timeout, self.attempts, self.stable_for, self.settle_timeout
         )
     }
 
@@ -570,8 +614,14 @@ expect:
             }
         };
         let mut each = each?.into_iter();
+        // The run's longest gap may lie in the steady phase.
+        let with_steady_stall = |it: Truth| Truth {
+            width_max: it.width_max + self.steady_stall.map_or(0.0, |(_, length)| 3.0 * length),
+            ..it
+        };
         match (selector, metric) {
-            ("every", _) | (_, "worst_gap" | "time_to_first_success" | "detect" | "failover") => each.reduce(worst),
+            ("run", "worst_gap") => each.reduce(worst).map(with_steady_stall),
+            ("every", _) | (_, "time_to_first_success" | "detect" | "failover") => each.reduce(worst),
             (_, "downtime" | "lost_user_seconds") => each.reduce(sum),
             // Each outage after the first is a relapse of the run.
             (_, "relapses") => each.reduce(|a, b| sum(sum(a, b), Truth::exactly(1.0, 0.0))),

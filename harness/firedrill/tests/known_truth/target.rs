@@ -106,9 +106,14 @@ impl Target {
 
     /// Starts the script's fault with this index, and its stall of the harness.
     fn inject(self: &Arc<Self>, index: usize) {
+        lock(&self.state).log.injected.push(self.now());
+        self.stall(self.script.faults[index].stall);
+    }
+
+    /// Stalls the harness after a time and for a length, if they are given.
+    fn stall(self: &Arc<Self>, stall: Option<(f64, f64)>) {
         let (target, now) = (Arc::clone(self), self.now());
-        lock(&self.state).log.injected.push(now);
-        if let Some((after, length)) = self.script.faults[index].stall {
+        if let Some((after, length)) = stall {
             tokio::spawn(async move {
                 target.sleep_until(now + after).await;
                 let length = Duration::from_secs_f64(length / 1e3);
@@ -128,10 +133,11 @@ impl Target {
 
     /// Returns when an operation that arrives `now` gets through a stage, or the effect that stops it.
     fn pass(&self, now: f64, on_delivery: bool, Served { key, node, .. }: Served) -> Result<f64, Effect> {
+        let served = now + self.script.service;
         let state = &mut *lock(&self.state);
         let latest = state.log.injected.len().checked_sub(1);
         let Some((fault, injected)) = latest.map(|it| (&self.script.faults[it], state.log.injected[it])) else {
-            return Ok(now + SERVICE);
+            return Ok(served);
         };
         let in_scope = match fault.scope {
             Scope::All => true,
@@ -141,7 +147,7 @@ impl Target {
             Scope::Node(own) => node == own,
         };
         if !in_scope || fault.on_delivery != on_delivery {
-            return Ok(now + SERVICE);
+            return Ok(served);
         }
         let mut windows = fault.windows.iter().map(|(from, to)| injected + from..injected + to);
         match (fault.effect, windows.find(|window| window.contains(&now))) {
@@ -150,8 +156,8 @@ impl Target {
                 state.backlog_until = window.map_or(free, |it| it.end.max(free));
                 Ok(state.backlog_until)
             }
-            (_, None) | (Effect::Nothing, _) => Ok(now + SERVICE),
-            (Effect::Hold, Some(window)) => Ok(window.end.max(now + SERVICE)),
+            (_, None) | (Effect::Nothing, _) => Ok(served),
+            (Effect::Hold, Some(window)) => Ok(window.end.max(served)),
             (Effect::Delay(delay), _) => Ok(now + delay),
             (Effect::Errors(of_ten), _) => {
                 if state.failures.is_empty() {
@@ -160,7 +166,7 @@ impl Target {
                 }
                 match state.failures.pop() {
                     Some(true) => Err(Effect::Refuse),
-                    _ => Ok(now + SERVICE),
+                    _ => Ok(served),
                 }
             }
             (effect, _) => Err(effect),
@@ -408,6 +414,7 @@ impl System for Scripted {
         if loads.is_empty() {
             return Ok(Box::new(NoopWorkload(context.clock)));
         }
+        self.0.stall(self.0.script.steady_stall);
         Ok(Box::new(ItemWorkload::new(ItemConfig {
             system: self.name().to_owned(),
             number: context.number,

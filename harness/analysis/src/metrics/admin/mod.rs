@@ -22,6 +22,7 @@ use crate::{
             cut_over::{Gap, Traffic, TrafficBuilder, edges, longest_gap, on_moved_conversations},
             redundancy::Redundancy,
         },
+        recovery::LateSends,
     },
     window::{Attempt, History, SystemView},
 };
@@ -113,6 +114,9 @@ pub struct OperationMetrics {
     pub reduced_redundancy_bound_ms: f64,
     /// User operations scheduled during the admin operation that did not succeed, even with retries.
     pub failed: u64,
+    /// How many more may have failed: those that succeeded, but were sent late in a long stall of the harness.
+    #[serde(default)]
+    pub failed_bound: u64,
 }
 
 impl OperationMetrics {
@@ -324,6 +328,7 @@ fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -
     let reduced = index.redundancy.reduced((began, ended), history.load_end());
     let ms = |duration| round(millis(duration));
     let ns = |bound| ms(Duration::from_nanos(bound));
+    let (failed, failed_bound) = failures(scheduled_in(&requests, &[(began, ended.plus(Duration::from_nanos(1)))]));
     Some(OperationMetrics {
         id: it.id.clone(),
         kind: it.kind.clone(),
@@ -362,12 +367,22 @@ fn compute_metrics(history: &History, index: &SystemIndex<'_>, it: &Migration) -
         catch_up_bound_ms: ns(catching_up.iter().map(|phase| phase.bound_ns()).sum()),
         reduced_redundancy_ms: reduced.map(|it| ms(it.duration)),
         reduced_redundancy_bound_ms: reduced.map_or(0.0, |it| ms(it.bound)),
-        failed: scheduled_in(&requests, &[(began, ended.plus(Duration::from_nanos(1)))])
-            .iter()
-            // Probes are single attempts that measure gaps, so they are not user failures.
-            .filter(|op| !op.probe && op.outcome != Outcome::Ok)
-            .count() as u64,
+        failed,
+        failed_bound,
     })
+}
+
+/// Counts the failures among `requests`, and the successes that might have failed without a stall of the harness.
+fn failures(mut requests: Vec<Attempt<'_>>) -> (u64, u64) {
+    requests.sort_by_key(|op| op.intended);
+    let (mut late, mut failed, mut doubtful) = (LateSends::default(), 0, 0);
+    for op in requests {
+        let is_late = op.attempt == 1 && late.is_late(op.intended, op.sent, std::iter::empty());
+        // Probes are single attempts that measure gaps, so they are not user failures.
+        failed += u64::from(!op.probe && op.outcome != Outcome::Ok);
+        doubtful += u64::from(!op.probe && op.outcome == Outcome::Ok && is_late);
+    }
+    (failed, doubtful)
 }
 
 /// Returns the phases of one move and its impact on the shard's clients.
@@ -609,6 +624,22 @@ mod tests {
         // Traffic to another shard does not count.
         let other = compute_metrics("shard:1");
         assert_eq!((other.moves[0].cut_over_gap_ms, other.cut_over_gap_ms), (None, None));
+    }
+
+    #[test]
+    fn operations_of_a_long_stall_may_have_failed() {
+        let stall = |until: u64| {
+            move |event: &mut Event| {
+                if let Event::Op(op) = event
+                    && (Nanos::from_millis(7000)..Nanos::from_millis(until)).contains(&op.intended)
+                {
+                    (op.sent, op.done) = (Nanos::from_millis(until), Nanos::from_millis(until + 2));
+                }
+            }
+        };
+        let bounds = [7100, 7400].map(|until| metrics_with(Vec::new(), stall(until)).failed_bound);
+        // The script sends every 5 ms.
+        assert_eq!(bounds, [0, 80]);
     }
 
     #[test]

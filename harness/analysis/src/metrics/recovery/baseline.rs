@@ -13,13 +13,19 @@ use firedrill_core::{
 use crate::{
     metrics::{
         Quantiles,
-        recovery::sample::{ALL_CLIENTS, Sample, StoredSample, count},
+        recovery::{
+            harness_lag::NORMAL_LAG_MAX,
+            outage::OPERATIONS_MIN,
+            sample::{ALL_CLIENTS, Sample, StoredSample, count},
+        },
     },
     window::History,
 };
 
 /// The default minimum success ratio.
 const SUCCESS_MIN: f64 = 0.999;
+/// An operation with more lag does not count for the p99. This much would raise a fast service's latency limit by half.
+const STEADY_LAG_MAX: Duration = Duration::from_millis(10);
 
 /// The limits within which a window of operations counts as normal.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -39,29 +45,80 @@ pub struct Baseline {
 }
 
 /// The outcomes of the steady phase.
+///
+/// One stall of the harness, or a fault just after the phase, would be enough to raise the p99. The latency limit would then
+/// hide real outages. So the operations that either may have delayed are set aside.
 #[derive(Default)]
 pub(crate) struct SteadySamples {
     operations: usize,
-    /// Those of the successes.
+    successes: usize,
+    /// The latencies of the successes that nothing disturbed.
     latencies: Quantiles,
+    /// The latencies of the successes that a stall may have delayed, less the harness's lag.
+    stalled: Quantiles,
+    /// Until when the system may be busy with the operations that the latest stall released at once.
+    stalled_until: Nanos,
+    /// For each operation in flight at the end of the phase, its age at that time, and its latency if it succeeded.
+    unfinished: Vec<(Duration, Option<Duration>)>,
     /// The latencies of the successes that were in flight when the phase began.
     pub(crate) carried_over: Vec<Duration>,
 }
 
 impl SteadySamples {
-    pub(crate) fn add(&mut self, sample: &StoredSample) {
-        self.operations += 1;
-        if sample.ok {
-            self.latencies.add(sample.latency());
+    /// Takes the next sample in the order of `intended`. Returns whether a stall of the harness may have delayed it.
+    pub(crate) fn is_stalled(&mut self, sample: &StoredSample) -> bool {
+        if sample.lag > STEADY_LAG_MAX {
+            // A system that is up to two thirds busy works off the stall's operations in twice the stall's length.
+            self.stalled_until = self.stalled_until.max(sample.intended.plus(3 * sample.lag));
         }
+        sample.intended < self.stalled_until
+    }
+
+    /// Adds an operation that was scheduled in the steady phase, which lasts until `end`.
+    pub(crate) fn add(&mut self, sample: &StoredSample, end: Nanos, is_stalled: bool) {
+        let without_lag = sample.latency().saturating_sub(sample.lag);
+        if sample.done > end {
+            let age = end.since(sample.intended).saturating_sub(sample.lag);
+            self.unfinished.push((age, sample.ok.then_some(without_lag)));
+        } else if !(is_stalled && sample.is_timeout) {
+            self.operations += 1;
+            self.successes += usize::from(sample.ok);
+            match (sample.ok, is_stalled) {
+                (true, false) => self.latencies.add(sample.latency()),
+                (true, true) => self.stalled.add(without_lag),
+                (false, _) => {}
+            }
+        }
+    }
+
+    /// Returns whether enough operations were undisturbed to do without the others.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.latencies.count() >= OPERATIONS_MIN.min(self.stalled.count())
+    }
+
+    /// Returns the p99 of the successes, and counts the unfinished operations that say something about the steady phase.
+    fn finish(&mut self) -> Option<Duration> {
+        if !self.is_calm() {
+            self.latencies.merge(&self.stalled);
+        }
+        let finished = self.latencies.percentile(99).map(|(p99, _)| p99);
+        // One that was overdue when the phase ended was slow or lost for a reason in that phase.
+        for (age, latency) in self.unfinished.iter().filter(|(age, _)| Some(*age) > finished) {
+            self.operations += 1;
+            if let Some(latency) = latency {
+                self.successes += 1;
+                self.latencies.add(if finished.is_some() { *age } else { *latency });
+            }
+        }
+        self.latencies.percentile(99).map(|(p99, _)| p99)
     }
 
     /// Returns the baseline of `class` for the clients in `group`. Limits come from the scenario's steady-state
     /// conditions, or else from the steady phase plus a margin. Returns `None` if no operation succeeded in the steady
     /// phase.
     pub(crate) fn baseline(mut self, history: &History, system: &str, class: Class, group: &str) -> Option<Baseline> {
-        let (p99, _) = self.latencies.percentile(99)?;
-        let success = count(self.latencies.count()) / count(self.operations);
+        let p99 = self.finish()?;
+        let success = count(self.successes) / count(self.operations);
         let configured = configured(history, system, class, group);
         // A failed write counts as a failed delivery, so deliveries cannot do better than writes that fail at times.
         let writes = [Class::Put, Class::Send]
@@ -102,6 +159,11 @@ impl Baseline {
         p99_max(self.p99).min(self.p99_max)
     }
 
+    /// Returns the longest lag of the harness that is no stall.
+    pub(crate) fn normal_lag(&self) -> Duration {
+        NORMAL_LAG_MAX.min(self.p99_max)
+    }
+
     /// Returns whether the system failed the operation or held it up, even if only within `p99_max`.
     pub(crate) fn is_held(&self, sample: &Sample<'_>) -> bool {
         let latency = sample.latency().saturating_sub(sample.lag);
@@ -112,7 +174,12 @@ impl Baseline {
     /// Returns whether the harness's own lag is enough to explain why the operation is bad. Such an operation proves no
     /// outage. If it was also [held](Self::is_held), it does not rule one out either.
     pub(crate) fn is_harness_lag(&self, sample: &Sample<'_>) -> bool {
-        self.is_bad(sample) && sample.ok && sample.latency().saturating_sub(sample.lag) <= self.p99_max
+        let without_lag = sample.latency().saturating_sub(sample.lag);
+        match sample.ok {
+            true => self.is_bad(sample) && without_lag <= self.p99_max,
+            // The answer may have arrived in time, while the harness could not read it.
+            false => sample.is_timeout && sample.lag > self.normal_lag() && without_lag <= self.normal_latency(),
+        }
     }
 
     /// Returns when the client noticed a bad operation: at its first error, or when it exceeded the latency limit.
@@ -148,4 +215,71 @@ fn configured(history: &History, system: &str, class: Class, group: &str) -> (Op
         }
     }
     (success, p99)
+}
+
+#[cfg(test)]
+mod tests {
+    use firedrill_core::history::{
+        Event, Operation, Outcome,
+        synthetic::{Effect, OutageSpec, Script},
+    };
+
+    use crate::metrics::recovery::{
+        Row,
+        tests::{at, rows},
+    };
+
+    use super::*;
+
+    /// Returns the row of sends for the whole run, after `change` has edited each attempt.
+    fn row_of(script: &Script, change: impl Fn(&mut Operation)) -> Row {
+        let mut events = script.events();
+        for event in &mut events {
+            if let Event::Op(operation) = event {
+                change(operation);
+            }
+        }
+        events.sort_by_key(Event::at);
+        let mut rows = rows(script.header(), events).into_iter();
+        rows.find(|it| it.class == Class::Send && it.fault == "run" && it.group == ALL_CLIENTS)
+            .unwrap()
+    }
+
+    #[test]
+    fn fault_at_the_end_of_the_steady_phase_does_not_raise_the_latency_limit() {
+        let mut script = Script {
+            outages: vec![OutageSpec::ms(4000, 7000, Effect::Slow(5.0))],
+            service: Duration::from_millis(100),
+            ..Script::default()
+        };
+        script.plan.steady_state.require.clear();
+        // The fault also holds the operations that are in flight when it begins.
+        let row = row_of(&script, |it| {
+            if it.intended < at(4000) && it.done > at(4000) {
+                it.done = at(4400);
+            }
+        });
+        assert!(row.downtime_ms.low() > Some(2500.0), "{:?}", row.downtime_ms);
+    }
+
+    #[test]
+    fn timeout_during_a_stall_proves_no_outage() {
+        let script = Script {
+            outages: vec![OutageSpec::ms(5000, 6000, Effect::Slow(1.0))],
+            retries: 1,
+            ..Script::default()
+        };
+        for (error, is_proven) in [("deadline", false), ("status 503", true)] {
+            let row = row_of(&script, |it| {
+                if it.intended <= at(7000) && it.done > at(7000) {
+                    (it.done, it.outcome, it.error) = (at(7300), Outcome::Unknown, Some(error.to_owned()));
+                } else if (at(7000)..at(7300)).contains(&it.intended) {
+                    (it.sent, it.done) = (at(7300), at(7302));
+                }
+            });
+            let time = row.time_to_recover_ms;
+            assert!(time.high() > Some(2000.0), "{time:?}");
+            assert_eq!(time.low() > Some(500.0), is_proven, "{time:?}");
+        }
+    }
 }

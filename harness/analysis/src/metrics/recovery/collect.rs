@@ -3,7 +3,7 @@
 //! The first samples come after the steady phase has ended, so the baselines are fixed before any sample is judged. For example,
 //! a send by a client in the zone `east` then goes to the collectors of `send` for the groups `all` and `zone:east`.
 
-use std::{ops::Range, time::Duration};
+use std::{cell::LazyCell, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
@@ -110,8 +110,9 @@ impl Groups {
 /// What one class and client group did until the end of the steady phase.
 struct Normal {
     samples: SteadySamples,
-    /// `None` for operations, and without a steady phase.
-    backlog: Option<UsualBacklog>,
+    /// The backlog without the deliveries that a stall of the harness may have delayed, and with them. `None` for
+    /// operations, and without a steady phase.
+    backlogs: Option<[UsualBacklog; 2]>,
 }
 
 impl Normal {
@@ -119,18 +120,22 @@ impl Normal {
         let steady = steady_phase(history).filter(|_| class == Class::Deliver);
         Self {
             samples: SteadySamples::default(),
-            backlog: steady.map(UsualBacklog::new),
+            backlogs: steady.map(|it| [it.clone(), it].map(UsualBacklog::new)),
         }
     }
 
     fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>) {
+        let is_stalled = self.samples.is_stalled(sample);
         if steady.contains(&sample.intended) {
-            self.samples.add(sample);
+            self.samples.add(sample, steady.end, is_stalled);
         } else if sample.ok && steady.contains(&sample.done) {
             self.samples.carried_over.push(sample.latency());
         }
-        if let Some(backlog) = &mut self.backlog {
-            backlog.add(sample);
+        if let Some([calm, all]) = &mut self.backlogs {
+            all.add(sample);
+            if !is_stalled {
+                calm.add(sample);
+            }
         }
     }
 }
@@ -184,7 +189,16 @@ impl Collectors {
             return;
         };
         let mut normal = Vec::<(Class, usize, Normal)>::new();
+        let harness_lag = LazyCell::new(|| {
+            let mut lag = HarnessLag::default();
+            lag.add_delays(system);
+            system
+                .baseline_operations(history)
+                .for_each(|it| lag.add_operation(&it));
+            lag
+        });
         let mut add = |class: Class, sample: StoredSample| {
+            let sample = sample.with_lag(&harness_lag);
             for group in self.groups.of(system, sample.session) {
                 let known = normal.iter().position(|it| it.1 == group && it.0.is(class));
                 normal.extend(known.is_none().then(|| (class, group, Normal::new(history, class))));
@@ -208,6 +222,8 @@ impl Collectors {
 
     /// Adds a collector, and returns its index.
     fn start(&mut self, history: &History, system: &SystemView, class: Class, group: usize, normal: Normal) -> usize {
+        let is_calm = normal.samples.is_calm();
+        let backlog = normal.backlogs.map(|[calm, all]| if is_calm { calm } else { all });
         let baseline = normal
             .samples
             .baseline(history, &system.name, class, self.groups.label(group));
@@ -216,7 +232,7 @@ impl Collectors {
             group,
             thinner: Thinner::new(baseline.as_ref()),
             baseline,
-            backlog: normal.backlog.map(BacklogBuilder::new),
+            backlog: backlog.map(BacklogBuilder::new),
             closed: Findings::default(),
             latest: Nanos(0),
             next_attempt: load_window(history).start.plus(SEGMENT_MIN),

@@ -30,7 +30,7 @@ pub(crate) fn second_dip(
     let samples = &samples[first..];
     let mut worst: Option<(f64, f64, f64)> = None;
     let (mut until, mut bad, mut late) = (0, 0_usize, 0_usize);
-    let is_delayed = |s: &Sample<'_>| !baseline.is_bad(s) && s.lag > baseline.normal_latency();
+    let is_delayed = |s: &Sample<'_>| !baseline.is_bad(s) && s.lag > baseline.normal_lag();
     let (mut delayed, mut stalled, mut most) = (0_usize, 0_usize, 0.0_f64);
     for (from, sample) in samples.iter().enumerate() {
         let window_end = sample.intended.plus(stable_for);
@@ -57,7 +57,7 @@ pub(crate) fn second_dip(
             let (ratio, bound) = (fraction(bad), fraction(late));
             if bad + stalled > 0 {
                 // The last operations of a stall have no more lag than is normal.
-                let unnoticed = baseline.normal_latency().div_duration_f64(stable_for) * f64::from(delayed + late > 0);
+                let unnoticed = baseline.normal_lag().div_duration_f64(stable_for) * f64::from(delayed + late > 0);
                 most = most.max(fraction(bad + delayed) + unnoticed).min(1.0);
             }
             if worst.is_none_or(|(max_ratio, ..)| ratio > max_ratio) {

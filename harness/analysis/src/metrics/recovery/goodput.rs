@@ -85,7 +85,9 @@ pub(crate) fn goodput(
     let bound = |own: usize, of_steady: usize| of(count(own)) + value * count(of_steady) / count(steady.successes);
     let rounded = |value: f64| (value * 1e4).round() / 1e4;
     // An operation that a stall delayed might have had the other outcome, had it been sent on time.
-    let normal = baseline.map_or(Duration::MAX, |it| it.normal_latency());
+    let (normal, normal_lag) = baseline.map_or((Duration::MAX, Duration::MAX), |it| {
+        (it.normal_latency(), it.normal_lag())
+    });
     let is_moved = |s: &Sample<'_>| {
         let possible = s.done.minus(s.lag)..=s.done;
         s.ok && (possible.contains(&during.0) || possible.contains(&during.1))
@@ -93,7 +95,7 @@ pub(crate) fn goodput(
     let is_on_time = |s: &Sample<'_>| {
         // A delivery has no time for a retry of its message, but an upper limit of it in `last_error`.
         let retried = s.last_error.get().unwrap_or(s.sent).max(s.sent);
-        s.first_left.max(retried).since(s.intended) <= normal
+        s.first_left.since(s.intended) <= normal_lag && retried.since(s.intended) <= normal
     };
     let is_only_recorded_late = |s: &Sample<'_>| s.ok && is_on_time(s) && baseline.is_some_and(|it| it.is_held(s));
     let (mut stalled_until, mut counted, mut uncounted) = (Nanos(0), 0, 0);
@@ -101,7 +103,7 @@ pub(crate) fn goodput(
         .overlapping(during.0, during.1)
         .filter(|s| !s.lag.is_zero() && !is_only_recorded_late(s))
     {
-        if sample.lag > normal {
+        if sample.lag > normal_lag {
             stalled_until = stalled_until.max(sample.intended.plus(sample.lag));
         }
         // The last operations of a stall have little lag, but are delayed too.

@@ -12,6 +12,8 @@ use crate::window::{LogicalOp, SystemView};
 
 /// A lag of at least this much exceeds the timer resolution and indicates a stall.
 pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(2);
+/// A longer lag is unusual, however slow the service is. It is the least margin of a derived latency limit.
+pub(crate) const NORMAL_LAG_MAX: Duration = Duration::from_millis(20);
 /// The workload reports a stall this long, which makes the run inconclusive.
 const UNDETECTED_MAX: Duration = Duration::from_millis(500);
 /// Time allowed after a stall for processing everything that was delayed.
@@ -52,7 +54,13 @@ impl HarnessLag {
     }
 
     /// Takes the next operation, in the order of the scheduled times.
-    pub(crate) fn add_send(&mut self, intended: Nanos, sent: Nanos) {
+    pub(crate) fn add_operation(&mut self, operation: &LogicalOp<'_>) {
+        if let Some(lag) = lag(operation) {
+            self.add_send(operation.intended, operation.intended.plus(lag));
+        }
+    }
+
+    fn add_send(&mut self, intended: Nanos, sent: Nanos) {
         let last_send = self.sent.last().copied().unwrap_or_default();
         if sent.since(intended) >= STALL_THRESHOLD {
             match self.stalls.last_mut() {

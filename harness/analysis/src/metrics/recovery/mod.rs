@@ -53,4 +53,5 @@ pub(crate) use sample::{Sampler, StoredSample, load_window};
 pub use segment::THRESHOLDS;
 pub use stage::{Stage, StageKind};
 pub(crate) use stages::add_stages;
+pub(crate) use stall::LateSends;
 pub use status::sessions_series;

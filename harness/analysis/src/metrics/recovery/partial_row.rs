@@ -118,13 +118,18 @@ impl PartialRow {
         self.gap = gaps.reduce(Measurement::longer).unwrap_or(gap);
         self.starvation = self.starvation.longer(segment.series.longest(episode));
         self.is_interrupted |= is_interrupted;
-        row.worst_gap_ms = self.gap.longer(self.starvation);
         let normal = segment.baseline.map(|it| it.normal_latency()).unwrap_or_default();
         self.waits.add(episode, &segment.index, segment.harness_lag, normal);
         row.client_gap_ms = self.waits.distribution();
+        // No series is examined for a wait within the normal latency, so one may have starved for that long.
+        let unexamined = row
+            .client_gap_ms
+            .as_ref()
+            .map_or(0.0, |it| it.max_ms.min(millis(normal)));
+        row.worst_gap_ms = self.gap.longer(self.starvation).up_to(Measurement::count(unexamined));
 
         let means_over = |period: (Nanos, Nanos)| {
-            let (attempts, operations) = amplification(segment.class, segment.samples, period);
+            let (attempts, operations) = amplification(segment, period);
             let successes = goodput(&segment.index, segment.baseline, steady, period);
             (
                 self.goodput.and(Mean {

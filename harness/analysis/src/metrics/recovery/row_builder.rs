@@ -498,7 +498,7 @@ impl RowBuilder<'_> {
                 .intended
                 .plus(inside[first].lag + baseline.normal_latency());
             // The same holds at the start. An operation that was sent late proves nothing about the time before that.
-            if has_lag(&inside[..first]) || inside[first].lag > baseline.normal_latency() {
+            if has_lag(&inside[..first]) || inside[first].lag > baseline.normal_lag() {
                 from = from.max(harmed_from);
             }
             if baseline.success >= 1.0 {
@@ -628,7 +628,7 @@ impl RowBuilder<'_> {
         // Until when the service is known to have been down, and whether the harness has stalled since then.
         let (mut pauses, mut down_until, mut has_stalled) = (0, None, false);
         for sample in self.between(slice.from, slice.to.unwrap_or(Nanos(u64::MAX))) {
-            has_stalled |= sample.lag > normal;
+            has_stalled |= sample.lag > baseline.normal_lag();
             if baseline.is_bad(sample) && !baseline.is_harness_lag(sample) {
                 let sent = sample.intended.plus(sample.lag);
                 let is_pause = has_stalled && down_until.is_some_and(|from| self.is_uptime(from, sent));
@@ -670,7 +670,7 @@ impl RowBuilder<'_> {
         for sample in candidates.iter().filter(|s| is_affected(episode, s)) {
             good_in_a_row = if baseline.is_bad(sample) { 0 } else { good_in_a_row + 1 };
             seen.is_over |= good_in_a_row >= OPERATIONS_MIN;
-            latest.is_over |= good_in_a_row >= OPERATIONS_MIN || sample.lag > baseline.normal_latency();
+            latest.is_over |= good_in_a_row >= OPERATIONS_MIN || sample.lag > baseline.normal_lag();
             // A stall of the harness must not take the place of the interruption that follows it.
             let is_excused = blame == Blame::Harness && baseline.is_harness_lag(sample);
             if !baseline.is_bad(sample) || is_excused || !harmed(sample) {

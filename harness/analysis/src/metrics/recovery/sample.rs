@@ -7,7 +7,7 @@ use std::{collections::VecDeque, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupSet, Nanos},
-    history::Class,
+    history::{Class, ErrorCode},
 };
 
 use crate::{
@@ -60,6 +60,8 @@ pub(crate) struct SampleOf<N> {
     pub(crate) done: Nanos,
     /// Whether it succeeded.
     pub(crate) ok: bool,
+    /// Whether it failed because its only attempt timed out.
+    pub(crate) is_timeout: bool,
     /// Its session.
     pub(crate) session: u64,
     /// The shard that it depended on.
@@ -113,6 +115,7 @@ impl StoredSample {
             sent: self.sent,
             done: if self.done == NEVER { ended } else { self.done },
             ok: self.ok,
+            is_timeout: self.is_timeout,
             session: self.session,
             shard: system.name(self.shard),
             probe: self.probe,
@@ -135,6 +138,10 @@ impl StoredSample {
             sent: operation.decided_sent,
             done: operation.done,
             ok: operation.served(),
+            is_timeout: operation.attempts == 1
+                && operation
+                    .error
+                    .is_some_and(|it| ErrorCode::of(it) == Some(ErrorCode::Deadline)),
             session: operation.session,
             shard: operation.shard.id(),
             probe: operation.probe,
@@ -160,6 +167,7 @@ impl StoredSample {
             sent: item.intended,
             done: delivery.delivered.unwrap_or(given_up),
             ok: delivery.delivered.is_some(),
+            is_timeout: false,
             session: delivery.session,
             shard: item.shard.id(),
             probe: item.probe,
@@ -176,7 +184,7 @@ impl StoredSample {
     }
 
     /// Adds the driver's delay to the `lag`, or replaces it with the lag in recording the outcome if that is longer.
-    fn with_lag(self, harness_lag: &HarnessLag) -> Self {
+    pub(crate) fn with_lag(self, harness_lag: &HarnessLag) -> Self {
         let first_sent = self.first_left;
         let driver_delay = harness_lag.driver_delay_at(first_sent).min(self.done.since(first_sent));
         let record_lag = harness_lag.known_lag_at(self.done).min(self.latency());
@@ -266,10 +274,7 @@ impl Sampler {
         match input {
             Input::Operations(operations) => {
                 for operation in *operations {
-                    if let Some(lag) = lag(operation) {
-                        self.harness_lag
-                            .add_send(operation.intended, operation.intended.plus(lag));
-                    }
+                    self.harness_lag.add_operation(operation);
                     self.waiting
                         .push_back((operation.class, StoredSample::of_operation(operation)));
                 }

@@ -80,7 +80,7 @@ fn encode(sample: &StoredSample) -> [u64; COLUMNS] {
     let distance = |at: Nanos| at.0.wrapping_sub(sample.intended.0);
     let optional = [sample.waiting_since, sample.first_error, sample.last_error].map(OptionalTime::get);
     let [waiting_since, first_error, last_error] = optional.map(|at| at.map_or(0, distance));
-    let flags = [sample.ok, sample.probe]
+    let flags = [sample.ok, sample.probe, sample.is_timeout]
         .into_iter()
         .chain(optional.map(|at| at.is_some()));
     let name = |id: Option<u32>| id.map_or(0, |id| u64::from(id) + 1);
@@ -133,17 +133,18 @@ fn decode(columns: [u64; COLUMNS]) -> StoredSample {
         sent: time(sent),
         done: time(done),
         ok: has(0),
+        is_timeout: has(2),
         session,
         shard: shard as u32,
         probe: has(1),
         log: name(log),
         node: name(node),
-        waiting_since: has(2).then(|| time(waiting_since)).into(),
-        first_error: has(3).then(|| time(first_error)).into(),
-        last_error: has(4).then(|| time(last_error)).into(),
+        waiting_since: has(3).then(|| time(waiting_since)).into(),
+        first_error: has(4).then(|| time(first_error)).into(),
+        last_error: has(5).then(|| time(last_error)).into(),
         lag: Duration::from_nanos(lag),
         first_left: time(lag.wrapping_sub(lag_after_sending)),
-        attempts: (state >> 5) as u16,
+        attempts: (state >> 6) as u16,
         dropped: dropped as u32,
     }
 }
@@ -172,6 +173,7 @@ mod tests {
                 first_error: optional(1),
                 last_error: optional(3),
                 lag: Duration::from_micros(number.into()),
+                is_timeout: number % 5 == 0,
                 first_left: time(2 + number % 2),
                 attempts: u16::MAX >> (number % 16),
                 dropped,

@@ -7,9 +7,14 @@ use std::{ops::Range, time::Duration};
 
 use firedrill_core::base::Nanos;
 
-use crate::metrics::recovery::{baseline::Baseline, harness_lag::CATCH_UP, outage::BLIP_MAX, sample::Sample};
+use crate::metrics::recovery::{
+    baseline::Baseline,
+    harness_lag::{CATCH_UP, NORMAL_LAG_MAX},
+    outage::BLIP_MAX,
+    sample::Sample,
+};
 
-/// The stalls that delayed an operation by more than the normal latency.
+/// The stalls that delayed an operation by more than the normal lag.
 #[derive(Default)]
 pub(crate) struct Stalls {
     /// The stalls that count as a possible outage, in order: those longer than [`BLIP_MAX`], and all just after a fault's
@@ -29,7 +34,7 @@ impl Stalls {
     ) -> Self {
         let (normal, mut as_outages) = (baseline.normal_latency(), Vec::<Range<Nanos>>::new());
         let mut short = Vec::new();
-        for pair in samples.windows(2).filter(|pair| pair[1].lag > normal) {
+        for pair in samples.windows(2).filter(|pair| pair[1].lag > baseline.normal_lag()) {
             let (previous, late) = (&pair[0], &pair[1]);
             let earliest = late.intended.minus(BLIP_MAX);
             let faults = effects.partition_point(|at| *at <= late.intended);
@@ -50,6 +55,24 @@ impl Stalls {
             }
         }
         Self { as_outages, short }
+    }
+}
+
+/// Finds the operations that were sent late in a stall that counts as a possible outage, as the operations come.
+#[derive(Default)]
+pub(crate) struct LateSends {
+    stalled_until: Nanos,
+}
+
+impl LateSends {
+    /// Takes the next operation in the order of `intended`, and the times at which the faults took effect.
+    pub(crate) fn is_late(&mut self, intended: Nanos, sent: Nanos, mut effects: impl Iterator<Item = Nanos>) -> bool {
+        let (lag, near) = (sent.since(intended), intended.minus(BLIP_MAX)..=sent);
+        if lag > BLIP_MAX || (lag > NORMAL_LAG_MAX && effects.any(|at| near.contains(&at))) {
+            self.stalled_until = self.stalled_until.max(sent);
+        }
+        // The last operations of a stall have little lag, but are delayed too.
+        intended < self.stalled_until
     }
 }
 

@@ -54,6 +54,7 @@ pub(crate) fn sample(ms: u64, latency_ms: u64, ok: bool) -> Sample<'static> {
         sent: at(ms),
         done: at(ms + latency_ms),
         ok,
+        is_timeout: false,
         session: 1,
         shard: name(""),
         probe: false,

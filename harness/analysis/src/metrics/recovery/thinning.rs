@@ -24,6 +24,7 @@ use firedrill_core::{
 use crate::{
     metrics::recovery::{
         baseline::Baseline,
+        harness_lag::NORMAL_LAG_MAX,
         sample::{IDLE_SPACINGS, Key, NEIGHBOURHOOD, Sample, StoredSample},
         sample_store::SampleStore,
     },
@@ -355,7 +356,7 @@ impl Thinner {
         }
         let (route, client) = self.locate(sample);
         let is_retried = sample.attempts > 1 || sample.last_error.get().is_some();
-        let is_abnormal = !sample.ok || sample.latency() > self.normal_latency;
+        let is_abnormal = !sample.ok || sample.latency() > self.normal_latency || sample.lag > NORMAL_LAG_MAX;
         if is_abnormal {
             let mut until = now.plus(self.p99);
             let served = sample.ok.then_some(sample.done);
