@@ -74,6 +74,7 @@ impl BudgetResult {
     pub fn format_actual(&self) -> String {
         let unit = self.expr.parse::<Expr>().map_or(Unit::Millis, |expr| expr.metric.unit);
         match (unit, self.actual.value()) {
+            (Unit::Ratio, Some(_)) if self.verdict == BudgetVerdict::Unknown => with_unit(unit, self.actual),
             (Unit::Ratio, Some(ratio)) => format!("{:.3} %", ratio * 100.0),
             (Unit::Count, Some(count)) if self.actual.high() > Some(count) => {
                 format!("{count} to {}", self.actual.high().unwrap_or(count))
@@ -188,7 +189,10 @@ fn evaluate(history: &History, expr: &Expr, measurement: Measurement) -> (Budget
         ),
         Measurement::Never if is_at_most(expr) => (BudgetVerdict::Fail, "not within the run".to_owned()),
         Measurement::Never => (BudgetVerdict::Pass, "not within the run".to_owned()),
-        Measurement::Unresolved => (BudgetVerdict::Unknown, "too few observations to measure it".to_owned()),
+        Measurement::Unresolved => (
+            BudgetVerdict::Unknown,
+            "too few reliable observations to measure it".to_owned(),
+        ),
         Measurement::None => (BudgetVerdict::Unknown, why_missing(history, expr).to_owned()),
     };
     let several = history.faults.iter().filter(|fault| fault.parent.is_none()).count() > 1;
@@ -294,15 +298,12 @@ fn compare_with_limit(expr: &Expr, measurement: Measurement) -> (BudgetVerdict, 
 }
 
 fn with_unit(unit: Unit, measurement: Measurement) -> String {
-    let (value, bound) = measurement.value().zip(measurement.bound()).unwrap_or_default();
+    let [value, low, high] =
+        [measurement.value(), measurement.low(), measurement.high()].map(Option::unwrap_or_default);
     match unit {
         Unit::Millis => measurement.with_bound(),
-        Unit::Ratio => format!("{:.3} ± {:.3} %", value * 100.0, bound * 100.0),
-        Unit::Count => format!(
-            "{} to {}",
-            measurement.low().unwrap_or(value),
-            measurement.high().unwrap_or(value)
-        ),
+        Unit::Ratio => format!("{:.3} % [{:.3}, {:.3}]", value * 100.0, low * 100.0, high * 100.0),
+        Unit::Count => format!("{low} to {high}"),
     }
 }
 
