@@ -173,7 +173,7 @@ mod tests {
                 first_error: optional(1),
                 last_error: optional(3),
                 lag: Duration::from_micros(number.into()),
-                is_timeout: number % 5 == 0,
+                is_timeout: number.is_multiple_of(5),
                 first_left: time(2 + number % 2),
                 attempts: u16::MAX >> (number % 16),
                 dropped,
