@@ -36,7 +36,7 @@ impl RecoveryFold {
         let samples = self.sampler.observe(system, input);
         self.collectors.add(history, system, samples);
         if let Some(levels) = levels {
-            levels.add(history, system, samples);
+            levels.add(history, system, samples, self.collectors.normal_lag());
         }
     }
 

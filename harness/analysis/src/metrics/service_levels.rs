@@ -5,7 +5,7 @@
 //!
 //! An operation that a long stall of the harness delayed might have had the other outcome, and the intervals allow for that.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{
@@ -19,7 +19,7 @@ use firedrill_core::{
 
 use super::{
     Measurement, Quantiles,
-    recovery::{ALL_CLIENTS, BLIP_MAX, LateSends, RUN, StoredSample, load_window},
+    recovery::{ALL_CLIENTS, LateSends, RUN, StoredSample, load_window},
 };
 use crate::window::{History, LogicalOp, Slices, SystemView};
 
@@ -90,11 +90,13 @@ impl ServiceLevel {
         self.slices.at(cuts, scheduled, |_| Sums::default())
     }
 
-    fn add(&mut self, history: &History, system: &SystemView, sample: &StoredSample) {
+    fn add(&mut self, history: &History, system: &SystemView, sample: &StoredSample, normal_lag: Duration) {
         self.has_samples = true;
         let effects = history.faults_affecting(system).filter_map(|it| it.effective);
-        let is_doubtful = self.late.is_late(sample.intended, sample.first_left, effects)
-            || (sample.is_timeout && sample.lag > BLIP_MAX.min(sample.latency() / 2));
+        let is_doubtful = self
+            .late
+            .is_late((sample.intended, sample.first_left), normal_lag, effects)
+            || (sample.is_timeout && sample.lag > normal_lag);
         let counts = Counts {
             all: 1,
             ok: sample.ok.into(),
@@ -215,13 +217,19 @@ impl ServiceLevels {
         )
     }
 
-    /// Takes the next samples.
-    pub(crate) fn add(&mut self, history: &History, system: &SystemView, samples: &[(Class, StoredSample)]) {
+    /// Takes the next samples. A longer lag than `normal_lag` is a stall of the harness.
+    pub(crate) fn add(
+        &mut self,
+        history: &History,
+        system: &SystemView,
+        samples: &[(Class, StoredSample)],
+        normal_lag: Duration,
+    ) {
         let load = load_window(history);
         for level in &mut self.0 {
             for (class, sample) in samples {
                 if load.contains(&sample.intended) && level.selects(system, *class, sample.session) {
-                    level.add(history, system, sample);
+                    level.add(history, system, sample, normal_lag);
                 }
             }
         }

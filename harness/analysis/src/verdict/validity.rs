@@ -350,8 +350,10 @@ fn check_unexplained_outages(history: &History, system: &str, recovered: &System
                 .map(|(effective, _)| *effective)
                 .find(|effective| *effective > outage.from);
             let lasted = end.min(next.unwrap_or(end)).since(outage.from);
-            // Without an onset, only the harness was late.
-            if lasted >= UNEXPLAINED_MIN && onset.is_some() {
+            // Without an onset, only the harness was late. A stall in the steady phase also explains the queue that it leaves.
+            let stalled_until = recovered.baselines.get(class).map_or(Nanos(0), |it| it.stalled_until);
+            let is_stall = onset.is_none() || end <= stalled_until.plus(UNEXPLAINED_MIN);
+            if lasted >= UNEXPLAINED_MIN && !is_stall {
                 problems.push(format!(
                     "{} left its baseline for {:.0} ms at {:.3} s, and no fault explains it",
                     class.name(),

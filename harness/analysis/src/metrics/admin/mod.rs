@@ -377,7 +377,7 @@ fn failures(mut requests: Vec<Attempt<'_>>) -> (u64, u64) {
     requests.sort_by_key(|op| op.intended);
     let (mut late, mut failed, mut doubtful) = (LateSends::default(), 0, 0);
     for op in requests {
-        let is_late = op.attempt == 1 && late.is_late(op.intended, op.sent, std::iter::empty());
+        let is_late = op.attempt == 1 && late.is_late((op.intended, op.sent), Duration::MAX, std::iter::empty());
         // Probes are single attempts that measure gaps, so they are not user failures.
         failed += u64::from(!op.probe && op.outcome != Outcome::Ok);
         doubtful += u64::from(!op.probe && op.outcome == Outcome::Ok && is_late);

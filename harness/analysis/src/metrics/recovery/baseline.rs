@@ -14,7 +14,7 @@ use crate::{
     metrics::{
         Quantiles,
         recovery::{
-            harness_lag::NORMAL_LAG_MAX,
+            harness_lag::normal_lag,
             outage::OPERATIONS_MIN,
             sample::{ALL_CLIENTS, Sample, StoredSample, count},
         },
@@ -24,7 +24,7 @@ use crate::{
 
 /// The default minimum success ratio.
 const SUCCESS_MIN: f64 = 0.999;
-/// An operation with more lag does not count for the p99. This much would raise a fast service's latency limit by half.
+/// An operation whose lag exceeds the usual lag by more than this does not count for the p99. This much would raise a fast service's latency limit by half.
 const STEADY_LAG_MAX: Duration = Duration::from_millis(10);
 
 /// The limits within which a window of operations counts as normal.
@@ -42,6 +42,10 @@ pub struct Baseline {
     pub operations: usize,
     /// The number of successes within `p99` that were scheduled before the steady phase and completed in it.
     pub carried_over: usize,
+    /// The median lag of the harness in the steady phase.
+    pub usual_lag: Duration,
+    /// Up to this time, a stall of the harness kept operations out of `p99`. It is zero without such a stall.
+    pub stalled_until: Nanos,
 }
 
 /// The outcomes of the steady phase.
@@ -54,10 +58,17 @@ pub(crate) struct SteadySamples {
     successes: usize,
     /// The latencies of the successes that nothing disturbed.
     latencies: Quantiles,
-    /// The latencies of the successes that a stall may have delayed, less the harness's lag.
+    /// The latencies of the successes that a stall may have delayed, less that stall.
     stalled: Quantiles,
+    /// The median lag of the harness. Only a lag beyond it shows a stall.
+    usual_lag: Duration,
     /// Until when the system may be busy with the operations that the latest stall released at once.
     stalled_until: Nanos,
+    /// Whether the latency has not yet returned to its earlier level after that stall.
+    is_queueing: bool,
+    /// The lowest latency so far, and the highest in `latencies`.
+    lowest: Option<Duration>,
+    highest: Duration,
     /// For each operation in flight at the end of the phase, its age at that time, and its latency if it succeeded.
     unfinished: Vec<(Duration, Option<Duration>)>,
     /// The latencies of the successes that were in flight when the phase began.
@@ -65,27 +76,49 @@ pub(crate) struct SteadySamples {
 }
 
 impl SteadySamples {
+    pub(crate) fn new(usual_lag: Duration) -> Self {
+        Self {
+            usual_lag,
+            ..Self::default()
+        }
+    }
+
     /// Takes the next sample in the order of `intended`. Returns whether a stall of the harness may have delayed it.
     pub(crate) fn is_stalled(&mut self, sample: &StoredSample) -> bool {
-        if sample.lag > STEADY_LAG_MAX {
-            // A system that is up to two thirds busy works off the stall's operations in twice the stall's length.
-            self.stalled_until = self.stalled_until.max(sample.intended.plus(3 * sample.lag));
+        let (stall, latency) = (sample.lag.saturating_sub(self.usual_lag), sample.latency());
+        if stall > STEADY_LAG_MAX {
+            // One quick answer may come from an idle node, while another node still works off its queue.
+            self.stalled_until = self.stalled_until.max(sample.intended.plus(3 * stall));
+            self.is_queueing = true;
+        } else if sample.ok {
+            let lowest = *self.lowest.insert(self.lowest.map_or(latency, |it| it.min(latency)));
+            let is_back = latency <= self.highest.max(lowest + STEADY_LAG_MAX);
+            self.is_queueing &= sample.intended < self.stalled_until || !is_back;
         }
-        sample.intended < self.stalled_until
+        if self.is_queueing {
+            self.stalled_until = self.stalled_until.max(sample.intended);
+        }
+        self.is_queueing
     }
 
     /// Adds an operation that was scheduled in the steady phase, which lasts until `end`.
     pub(crate) fn add(&mut self, sample: &StoredSample, end: Nanos, is_stalled: bool) {
-        let without_lag = sample.latency().saturating_sub(sample.lag);
+        let stall = sample.lag.saturating_sub(self.usual_lag);
+        let without_stall = sample.latency().saturating_sub(stall);
         if sample.done > end {
-            let age = end.since(sample.intended).saturating_sub(sample.lag);
-            self.unfinished.push((age, sample.ok.then_some(without_lag)));
+            let age = end.since(sample.intended).saturating_sub(stall);
+            // A queue that outlasts the phase would make its operations look overdue.
+            let age = if is_stalled && sample.ok { Duration::ZERO } else { age };
+            self.unfinished.push((age, sample.ok.then_some(without_stall)));
         } else if !(is_stalled && sample.is_timeout) {
             self.operations += 1;
             self.successes += usize::from(sample.ok);
             match (sample.ok, is_stalled) {
-                (true, false) => self.latencies.add(sample.latency()),
-                (true, true) => self.stalled.add(without_lag),
+                (true, false) => {
+                    self.latencies.add(sample.latency());
+                    self.highest = self.highest.max(sample.latency());
+                }
+                (true, true) => self.stalled.add(without_stall),
                 (false, _) => {}
             }
         }
@@ -107,7 +140,9 @@ impl SteadySamples {
             self.operations += 1;
             if let Some(latency) = latency {
                 self.successes += 1;
-                self.latencies.add(if finished.is_some() { *age } else { *latency });
+                // One that was only a little late may have been held by a fault since then.
+                let is_slow = Some(*age) > finished.map(p99_max);
+                self.latencies.add(if is_slow { *latency } else { *age });
             }
         }
         self.latencies.percentile(99).map(|(p99, _)| p99)
@@ -133,6 +168,8 @@ impl SteadySamples {
             success,
             p99,
             operations: self.operations,
+            usual_lag: self.usual_lag,
+            stalled_until: self.stalled_until,
             // Slower ones are a backlog of the warm-up.
             carried_over: self.carried_over.iter().filter(|it| **it <= p99).count(),
         })
@@ -161,7 +198,7 @@ impl Baseline {
 
     /// Returns the longest lag of the harness that is no stall.
     pub(crate) fn normal_lag(&self) -> Duration {
-        NORMAL_LAG_MAX.min(self.p99_max)
+        normal_lag(self.usual_lag).min(self.p99_max)
     }
 
     /// Returns whether the system failed the operation or held it up, even if only within `p99_max`.
@@ -260,6 +297,63 @@ mod tests {
             }
         });
         assert!(row.downtime_ms.low() > Some(2500.0), "{:?}", row.downtime_ms);
+    }
+
+    /// Returns a script without a required latency, whose fault multiplies the latency by `factor` for 3 s.
+    fn slowed(factor: f64) -> Script {
+        let mut script = Script {
+            outages: vec![OutageSpec::ms(5000, 8000, Effect::Slow(factor))],
+            ..Script::default()
+        };
+        script.plan.steady_state.require.clear();
+        script
+    }
+
+    #[test]
+    fn queue_after_a_stall_does_not_raise_the_latency_limit() {
+        // After a stall of 300 ms, a server that is 85 % busy needs 2 s to work off its queue.
+        let row = row_of(&slowed(50.0), |it| {
+            if (at(1300)..at(3600)).contains(&it.intended) {
+                it.sent = it.sent.max(at(1600));
+                it.done = it.done.max(at(1600)).plus(at(3600).since(it.sent).mul_f64(0.15));
+            }
+        });
+        assert!(row.downtime_ms.low() > Some(2500.0), "{:?}", row.downtime_ms);
+    }
+
+    #[test]
+    fn constant_lag_is_no_stall() {
+        let lag = Duration::from_millis(30);
+        let row = row_of(&slowed(1.0), |it| {
+            (it.sent, it.done) = (it.sent.plus(lag), it.done.plus(lag))
+        });
+        assert!(
+            row.downtime_ms.high().is_some_and(|ms| ms < 100.0),
+            "{:?}",
+            row.downtime_ms
+        );
+        assert!(row.goodput.low() > Some(0.9), "{:?}", row.goodput);
+    }
+
+    #[test]
+    fn lag_that_never_ends_does_not_prove_that_the_service_stayed_down() {
+        let lag = Duration::from_millis(60);
+        let row = row_of(&slowed(50.0), |it| {
+            if it.intended > at(6000) {
+                (it.sent, it.done) = (it.sent.plus(lag), it.done.plus(lag));
+            }
+        });
+        assert_eq!(row.time_to_recover_ms, crate::metrics::Measurement::Unresolved);
+    }
+
+    #[test]
+    fn slow_operations_that_outlast_the_steady_phase_are_normal() {
+        let row = row_of(&slowed(1.0), |it| {
+            if it.id.is_multiple_of(20) {
+                it.done = it.done.plus(Duration::from_secs(10));
+            }
+        });
+        assert_eq!(row.downtime_ms.value(), Some(0.0));
     }
 
     #[test]

@@ -15,14 +15,17 @@ use super::{
     backlog::{BacklogBuilder, UsualBacklog},
     baseline::{Baseline, SteadySamples},
     episode::start,
-    harness_lag::HarnessLag,
+    harness_lag::{HarnessLag, normal_lag},
     held_sessions::HeldSessions,
     outage::WINDOW,
     sample::{ALL_CLIENTS, StoredSample, load_window},
     segment::{Findings, Segment, Surroundings, margin, may_end},
     thinning::Thinner,
 };
-use crate::window::{History, SystemView};
+use crate::{
+    metrics::Quantiles,
+    window::{History, SystemView},
+};
 
 /// A segment is closed no sooner than this after its start, so most runs are a single segment.
 const SEGMENT_MIN: Duration = Duration::from_secs(60);
@@ -116,10 +119,10 @@ struct Normal {
 }
 
 impl Normal {
-    fn new(history: &History, class: Class) -> Self {
+    fn new(history: &History, class: Class, usual_lag: Duration) -> Self {
         let steady = steady_phase(history).filter(|_| class == Class::Deliver);
         Self {
-            samples: SteadySamples::default(),
+            samples: SteadySamples::new(usual_lag),
             backlogs: steady.map(|it| [it.clone(), it].map(UsualBacklog::new)),
         }
     }
@@ -152,6 +155,8 @@ pub(crate) struct Collectors {
     groups: Groups,
     /// Whether the baselines of the operations are fixed, and those of the deliveries.
     has_baselines: [bool; 2],
+    /// The median lag of the harness in the steady phase.
+    usual_lag: Duration,
     /// The [`edges`], and the [`History::revision`] that they are from.
     edges: (Vec<Nanos>, u64),
     /// The held sessions, and the [`SystemView::holds_revision`] that they are from.
@@ -168,8 +173,14 @@ impl Collectors {
                 ..Groups::default()
             },
             has_baselines: self.has_baselines,
+            usual_lag: self.usual_lag,
             ..Self::default()
         }
+    }
+
+    /// Returns the longest lag of the harness that is no stall.
+    pub(crate) fn normal_lag(&self) -> Duration {
+        normal_lag(self.usual_lag)
     }
 
     pub(crate) fn has_deliveries(&self) -> bool {
@@ -197,11 +208,24 @@ impl Collectors {
                 .for_each(|it| lag.add_operation(&it));
             lag
         });
+        if !of_deliveries {
+            let mut lags: Quantiles = Quantiles::default();
+            let operations = system
+                .baseline_operations(history)
+                .filter(|it| steady.contains(&it.intended));
+            operations.for_each(|it| lags.add(StoredSample::of_operation(&it).with_lag(&harness_lag).lag));
+            self.usual_lag = lags.percentile(50).unwrap_or_default().1;
+        }
+        let usual_lag = self.usual_lag;
         let mut add = |class: Class, sample: StoredSample| {
             let sample = sample.with_lag(&harness_lag);
             for group in self.groups.of(system, sample.session) {
                 let known = normal.iter().position(|it| it.1 == group && it.0.is(class));
-                normal.extend(known.is_none().then(|| (class, group, Normal::new(history, class))));
+                normal.extend(
+                    known
+                        .is_none()
+                        .then(|| (class, group, Normal::new(history, class, usual_lag))),
+                );
                 let index = known.unwrap_or(normal.len() - 1);
                 normal[index].2.add(&sample, &steady);
             }
@@ -265,8 +289,15 @@ impl Collectors {
         {
             for group in self.groups.of(system, sample.session) {
                 let known = self.list.iter().position(|it| it.group == group && it.class.is(*class));
-                let index =
-                    known.unwrap_or_else(|| self.start(history, system, *class, group, Normal::new(history, *class)));
+                let index = known.unwrap_or_else(|| {
+                    self.start(
+                        history,
+                        system,
+                        *class,
+                        group,
+                        Normal::new(history, *class, self.usual_lag),
+                    )
+                });
                 let collector = &mut self.list[index];
                 // A loss that the guarantee allows has its own budget, and is no backlog.
                 if let Some(backlog) = collector.backlog.as_mut().filter(|_| sample.ok || !allows_loss) {

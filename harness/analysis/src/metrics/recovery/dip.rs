@@ -96,6 +96,8 @@ mod tests {
             p99: Duration::from_millis(5),
             operations: 1000,
             carried_over: 0,
+            usual_lag: Duration::ZERO,
+            stalled_until: Nanos(0),
         }
     }
 

@@ -133,6 +133,8 @@ mod tests {
         p99: Duration::from_millis(1),
         operations: 500,
         carried_over: 0,
+        usual_lag: Duration::ZERO,
+        stalled_until: Nanos(0),
     };
 
     fn goodput_ratio(

@@ -6,14 +6,18 @@
 
 use std::{ops::Range, time::Duration};
 
-use firedrill_core::{base::Nanos, history::Trigger};
+use firedrill_core::{
+    base::Nanos,
+    history::{Trigger, p99_max},
+};
 
-use crate::window::{LogicalOp, SystemView};
+use crate::{
+    metrics::recovery::outage::BLIP_MAX,
+    window::{LogicalOp, SystemView},
+};
 
 /// A lag of at least this much exceeds the timer resolution and indicates a stall.
 pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(2);
-/// A longer lag is unusual, however slow the service is. It is the least margin of a derived latency limit.
-pub(crate) const NORMAL_LAG_MAX: Duration = Duration::from_millis(20);
 /// The workload reports a stall this long, which makes the run inconclusive.
 const UNDETECTED_MAX: Duration = Duration::from_millis(500);
 /// Time allowed after a stall for processing everything that was delayed.
@@ -28,6 +32,12 @@ pub(crate) fn lag(operation: &LogicalOp<'_>) -> Option<Duration> {
         Trigger::Setup | Trigger::Connection => None,
         Trigger::Schedule | Trigger::Check => Some(operation.sent.since(operation.intended)),
     }
+}
+
+/// Returns the longest lag that is no stall, if the median lag of the steady phase was `usual`. It is about 20 ms, unless a
+/// driver or a remote clock adds a constant delay. It does not depend on how slow the service is.
+pub(crate) fn normal_lag(usual: Duration) -> Duration {
+    p99_max(usual).min(BLIP_MAX)
 }
 
 /// The times at which one system's load generator was stalled.

@@ -456,7 +456,13 @@ impl RowBuilder<'_> {
         let Some(last) = slices.last() else {
             return self.zero_impact(episode, origin, |_| true);
         };
-        let Some(to) = last.to else { return Measurement::Never };
+        let Some(to) = last.to else {
+            return if self.ends_in_lag(last) {
+                Measurement::Unresolved
+            } else {
+                Measurement::Never
+            };
+        };
         if self.samples.last().is_none_or(|s| s.intended < origin) {
             return Measurement::None;
         }
@@ -468,6 +474,17 @@ impl RowBuilder<'_> {
         let sooner = to.since(harmful.map_or(origin, |slice| self.certain(slice, slice.to.unwrap_or(to)).1));
         let time = Measurement::interval(millis(to.since(origin)), millis(sooner), Nanos(bound).as_millis_f64());
         episode.widen(Some(origin), time)
+    }
+
+    /// Returns whether the harness's lag alone has kept `slice` going until the end of the load.
+    fn ends_in_lag(&self, slice: &OutageSlice) -> bool {
+        // A single stall must not count, or a run in progress would stop waiting for the recovery.
+        let end = self.history.load_end();
+        let from = end.minus(3 * WINDOW.max(self.history.stable_for()));
+        self.baseline.filter(|_| slice.from <= from).is_some_and(|baseline| {
+            let mut bad = self.between(from, end).iter().filter(|s| baseline.is_bad(s)).peekable();
+            bad.peek().is_some() && bad.all(|s| baseline.is_harness_lag(s))
+        })
     }
 
     /// Returns the part of `slice`, up to `to`, that was certainly an outage. It spans the operations that the system

@@ -7,12 +7,7 @@ use std::{ops::Range, time::Duration};
 
 use firedrill_core::base::Nanos;
 
-use crate::metrics::recovery::{
-    baseline::Baseline,
-    harness_lag::{CATCH_UP, NORMAL_LAG_MAX},
-    outage::BLIP_MAX,
-    sample::Sample,
-};
+use crate::metrics::recovery::{baseline::Baseline, harness_lag::CATCH_UP, outage::BLIP_MAX, sample::Sample};
 
 /// The stalls that delayed an operation by more than the normal lag.
 #[derive(Default)]
@@ -65,10 +60,15 @@ pub(crate) struct LateSends {
 }
 
 impl LateSends {
-    /// Takes the next operation in the order of `intended`, and the times at which the faults took effect.
-    pub(crate) fn is_late(&mut self, intended: Nanos, sent: Nanos, mut effects: impl Iterator<Item = Nanos>) -> bool {
+    /// Takes the next operation in the order of `intended`, the normal lag, and the times at which the faults took effect.
+    pub(crate) fn is_late(
+        &mut self,
+        (intended, sent): (Nanos, Nanos),
+        normal: Duration,
+        mut effects: impl Iterator<Item = Nanos>,
+    ) -> bool {
         let (lag, near) = (sent.since(intended), intended.minus(BLIP_MAX)..=sent);
-        if lag > BLIP_MAX || (lag > NORMAL_LAG_MAX && effects.any(|at| near.contains(&at))) {
+        if lag > BLIP_MAX || (lag > normal && effects.any(|at| near.contains(&at))) {
             self.stalled_until = self.stalled_until.max(sent);
         }
         // The last operations of a stall have little lag, but are delayed too.
@@ -90,6 +90,8 @@ mod tests {
             p99: Duration::from_millis(400),
             operations: 500,
             carried_over: 0,
+            usual_lag: Duration::ZERO,
+            stalled_until: Nanos(0),
         };
         assert!(baseline.normal_latency() >= Duration::from_millis(400));
         for (stalled_from, start) in [(9990, 10_000), (9700, 9690)] {

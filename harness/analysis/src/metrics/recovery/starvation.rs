@@ -613,6 +613,8 @@ mod tests {
         p99: Duration::from_millis(2),
         operations: 100,
         carried_over: 0,
+        usual_lag: Duration::ZERO,
+        stalled_until: Nanos(0),
     };
 
     /// Returns 20 s of operations, one every 10 ms, from `sessions` sessions in turn. `change` gets each one's time.

@@ -24,7 +24,7 @@ use firedrill_core::{
 use crate::{
     metrics::recovery::{
         baseline::Baseline,
-        harness_lag::NORMAL_LAG_MAX,
+        harness_lag::normal_lag,
         sample::{IDLE_SPACINGS, Key, NEIGHBOURHOOD, Sample, StoredSample},
         sample_store::SampleStore,
     },
@@ -296,6 +296,7 @@ struct Client {
 #[derive(Clone, Default)]
 pub(crate) struct Thinner {
     normal_latency: Duration,
+    normal_lag: Duration,
     p99: Duration,
     /// The edges that are not yet near, and those not yet reached. Both are sorted in descending order.
     distant_edges: Vec<Nanos>,
@@ -326,6 +327,7 @@ impl Thinner {
         let normal_latency = baseline.map_or(p99_max(Duration::ZERO), Baseline::normal_latency);
         Self {
             normal_latency,
+            normal_lag: baseline.map_or(normal_lag(Duration::ZERO), Baseline::normal_lag),
             p99: baseline.map_or(normal_latency, |it| it.p99.min(normal_latency)),
             ..Self::default()
         }
@@ -356,7 +358,7 @@ impl Thinner {
         }
         let (route, client) = self.locate(sample);
         let is_retried = sample.attempts > 1 || sample.last_error.get().is_some();
-        let is_abnormal = !sample.ok || sample.latency() > self.normal_latency || sample.lag > NORMAL_LAG_MAX;
+        let is_abnormal = !sample.ok || sample.latency() > self.normal_latency || sample.lag > self.normal_lag;
         if is_abnormal {
             let mut until = now.plus(self.p99);
             let served = sample.ok.then_some(sample.done);
