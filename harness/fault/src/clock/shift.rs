@@ -109,7 +109,7 @@ pub(super) async fn watch(fault: FaultContext, end: impl Future, until: Until) -
                     }
                 }
                 Err(BackendError::NotRunning { .. }) => {}
-                Err(error) => drop(unread.entry(node.clone()).and_modify(|it| *it = Some(error))),
+                Err(error) => drop(unread.insert(node.clone(), Some(error))),
             }
         }
         if ended || (is_settled_by_read && unread.is_empty()) {

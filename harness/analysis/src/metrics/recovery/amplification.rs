@@ -63,7 +63,7 @@ fn attempts_allowed(segment: &RowBuilder<'_>) -> f64 {
         .fold(1.0, f64::max)
 }
 
-/// Returns whether the operation was scheduled, or timed out for the first time, during a stall that counts as a possible outage.
+/// Returns whether the operation was scheduled, or failed for the first time, during a stall that counts as a possible outage.
 fn has_met_stall(segment: &RowBuilder<'_>, sample: &Sample<'_>) -> bool {
     let mut times = [sample.intended]
         .into_iter()
