@@ -14,6 +14,7 @@ use firedrill_core::{
 };
 
 use super::{
+    baseline::{Hidden, excuse_strict_limits, hidden_by},
     budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
     cross_check::Answers,
     host::{Overload, exceeded, excuse_lag},
@@ -60,7 +61,8 @@ pub(super) fn decide(
         metrics: &metrics,
         operations: &operations,
     };
-    let (mut budgets, overload) = judge_budgets(measured, &load, &mut recovery, overload);
+    let hidden = Vec::from_iter(overload.iter().flat_map(|it| hidden_by(it, measured, &recovery)));
+    let (mut budgets, overload) = judge_budgets(measured, &load, &mut recovery, overload, &hidden);
     if evidence != Evidence::WholeLoad {
         // A failed driver's delays cannot be told from the system's, and a stopped run had no time to recover.
         recovery.values_mut().for_each(|it| *it = SystemRecovery::default());
@@ -87,6 +89,7 @@ pub(super) fn decide(
     let unreliable = [
         contradicted_recoveries.clone(),
         validity::timing_problems(&history, &recovery, &metrics.load),
+        Vec::from_iter(hidden.iter().filter(|it| it.is_open).map(Hidden::describe)),
     ];
     let mut reasons = mishaps(&history, overload.as_ref());
     reasons.extend(
@@ -182,6 +185,7 @@ fn judge_budgets(
     load: &LoadSummary,
     recovery: &mut Recovery,
     overload: Option<Overload>,
+    hidden: &[Hidden],
 ) -> (Vec<BudgetResult>, Option<Overload>) {
     let mut budgets = evaluate_budgets(measured, recovery);
     if let Some(why) = validity::why_metrics_invalid(measured.history, &measured.metrics.load) {
@@ -196,10 +200,14 @@ fn judge_budgets(
         }
     }
     excuse_lag(measured, load, &mut budgets);
-    // A moment of overload is named as the cause only if it may have broken a budget.
-    let mut overload = overload.filter(|it| it.excuse(measured, recovery, &mut budgets) || it.is_sustained());
+    excuse_strict_limits(recovery, &mut budgets);
+    hidden.iter().for_each(|it| it.doubt(&mut budgets));
+    // A moment of overload is named as the cause only if it may have broken a budget or raised a baseline.
+    let mut overload =
+        overload.filter(|it| it.excuse(measured, recovery, &mut budgets) || it.is_sustained() || !hidden.is_empty());
     if let Some(overload) = &mut overload {
         overload.widen(measured, recovery);
+        overload.is_noticeable |= !hidden.is_empty();
         // A budget shows the same interval as the table.
         for (budget, widened) in budgets.iter_mut().zip(evaluate_budgets(measured, recovery)) {
             budget.actual = widened.actual;

@@ -1,6 +1,7 @@
 //! Decides whether the host was overloaded, and which exceeded budgets that or the generator's lag may explain.
 //!
-//! Only load from outside the run counts. An overload never voids a run that passes, and never excuses a safety violation.
+//! Only load from outside the run counts. An overload never excuses a safety violation. It voids a run that passes only if it
+//! may have [raised the baseline](super::baseline).
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
@@ -128,6 +129,13 @@ impl Overload {
         self.intervals.iter().map(Interval::length_ms).sum()
     }
 
+    /// Returns the most that the host delayed the run `during` this time.
+    pub(super) fn lost_ms(&self, during: &Range<Nanos>) -> f64 {
+        let later = &self.intervals[self.intervals.partition_point(|it| it.during.end <= during.start)..];
+        let overlapping = later.iter().take_while(|it| it.during.start < during.end);
+        overlapping.map(|it| it.lost_ms).sum()
+    }
+
     /// Returns whether the overload was more than a moment of the run.
     pub(crate) fn is_sustained(&self) -> bool {
         self.length_ms() >= (self.sampled_ms / 10.0).min(5000.0) || self.delay_ms(0.0) >= 1000.0
@@ -175,11 +183,7 @@ impl Overload {
             .filter(|(name, _)| expr.system().is_none_or(|wanted| wanted == *name));
         let silences = systems.filter_map(|(_, it)| it.silences.get(&class)).flatten();
         let selected = silences.filter(|(fault, _)| [RUN, EVERY_FAULT, fault].contains(&expr.fault()));
-        let floors = selected.map(|(_, gap)| {
-            let overlaps = |it: &&Interval| it.during.start < gap.end && gap.start < it.during.end;
-            let lost: f64 = self.intervals.iter().filter(overlaps).map(|it| it.lost_ms).sum();
-            millis(gap.end.since(gap.start)) - lost
-        });
+        let floors = selected.map(|(_, gap)| millis(gap.end.since(gap.start)) - self.lost_ms(gap));
         floors.fold(0.0, f64::max)
     }
 

@@ -4,6 +4,7 @@
 //! its exit code 6 is that of the run.
 
 mod analyzer;
+mod baseline;
 mod budget;
 mod cross_check;
 mod decide;

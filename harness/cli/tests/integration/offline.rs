@@ -27,6 +27,9 @@ fn json(bench: &Bench, command: &str, code: i32) -> Value {
 pub(super) fn new_scenario_validates_and_plans() {
     let bench = with_scenario();
     assert_eq!(stdout(&bench, "validate good.yaml", 0), "ok      good.yaml good\n");
+    stdout(&bench, "new --kind command my-drill", 0);
+    let text = bench.read("my-drill.yaml");
+    assert!(!text.contains(":my-drill}"), "the name is in a placeholder: {text}");
     let plan = json(&bench, "plan good.yaml --seed 9 --format json", 0);
     assert!(plan["seed"] == 9 && plan["steps"][0]["id"] == "1-kill", "{plan}");
     let [first, second] = [(); 2].map(|()| stdout(&bench, "plan good.yaml --format json", 0));

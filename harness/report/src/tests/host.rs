@@ -1,5 +1,7 @@
 //! Tests of verdicts on an overloaded host and with a lagging generator.
 
+use std::ops::Range;
+
 use firedrill_analysis::verdict::Cause;
 use firedrill_core::history::HostSample;
 
@@ -168,6 +170,183 @@ fn overload_changes_neither_a_clear_failure_nor_a_pass_nor_a_violation() {
     let corrupt = |events: &mut Vec<Event>| each(events, delivered_mut).next().unwrap().hash ^= 1;
     let violated = on_host(&script(), NEARLY_MET, &starved(), corrupt);
     assert_eq!(violated.exit(), Exit::Violation);
+}
+
+/// A script without required limits. Its fault is at 5 s, and does no harm unless a test edits the operations.
+fn with_derived_limits() -> Script {
+    let harmless = Script {
+        outages: vec![OutageSpec::ms(5000, 8000, Effect::Slow(1.0))],
+        ..script()
+    };
+    with_plan(harmless, "/steady_state/require", json!([]))
+}
+
+/// Makes the operations that are scheduled `during` these milliseconds take `latency_ms`.
+fn slow_down(events: &mut Vec<Event>, during: Range<u64>, latency_ms: u64) {
+    let during = Nanos::from_millis(during.start)..Nanos::from_millis(during.end);
+    for op in each(events, op_mut).filter(|it| during.contains(&it.intended)) {
+        op.done = op.sent.plus(Duration::from_millis(latency_ms));
+    }
+}
+
+/// Analyzes `script` on a host that is busy only from `from_ms` to the end of the steady phase at 4 s.
+fn after_busy_steady_phase(
+    script: &Script,
+    budget: &str,
+    from_ms: u64,
+    edit: impl FnOnce(&mut Vec<Event>),
+) -> RunAnalysis {
+    on_host(script, budget, &busy(1.8), |events| {
+        let overloaded = Nanos::from_millis(from_ms)..Nanos::from_millis(4000);
+        events.retain(|it| !matches!(it, Event::Host(sample) if !overloaded.contains(&sample.from)));
+        edit(events);
+    })
+}
+
+#[test]
+fn busy_host_in_the_steady_phase_does_not_hide_a_slowdown() {
+    let required = with_plan(
+        with_derived_limits(),
+        "/steady_state/require",
+        json!(["send.p99 < 200ms"]),
+    );
+    for (script, budget, slow_until_ms, expected) in [
+        (with_derived_limits(), "send.downtime < 1s", 8000, Exit::Inconclusive),
+        (with_derived_limits(), "send.relapses < 1", 8000, Exit::Inconclusive),
+        // The budget holds even if the slowdown counts, or there is no slowdown, or the scenario allows it.
+        (with_derived_limits(), "send.downtime < 5s", 8000, Exit::Pass),
+        (with_derived_limits(), "send.downtime < 1s", 5000, Exit::Pass),
+        (required, "send.downtime < 1s", 8000, Exit::Pass),
+        // The service never recovers, and no budget is about that.
+        (with_derived_limits(), "send.p99 < 1s", 16_000, Exit::Inconclusive),
+    ] {
+        for busy_from_ms in [0, 3500] {
+            let analysis = after_busy_steady_phase(&script, budget, busy_from_ms, |events| {
+                slow_down(events, busy_from_ms..3900, 80);
+                slow_down(events, 5000..slow_until_ms, 150);
+            });
+            let case = format!("{budget}, {busy_from_ms}, {slow_until_ms}: {:?}", analysis.reasons);
+            assert_eq!(analysis.exit(), expected, "{case}");
+            assert_eq!(analysis.blames_host, expected != Exit::Pass, "{case}");
+        }
+    }
+}
+
+#[test]
+fn service_that_is_slow_on_a_calm_host_too_passes_after_a_busy_moment() {
+    let analysis = after_busy_steady_phase(&with_derived_limits(), "send.downtime < 1s", 3500, |events| {
+        slow_down(events, 0..16_000, 80);
+    });
+    assert_eq!(analysis.exit(), Exit::Pass, "{:?}", analysis.reasons);
+}
+
+#[test]
+fn busy_host_in_the_steady_phase_does_not_hide_errors() {
+    let analysis = after_busy_steady_phase(&with_derived_limits(), "send.downtime < 1s", 0, |events| {
+        let failing = each(events, op_mut).filter(|it| !(4000..5000).contains(&(it.intended.0 / 1_000_000)));
+        for op in failing.filter(|it| it.intended < Nanos::from_millis(9000)).step_by(20) {
+            op.outcome = Outcome::Unknown;
+        }
+    });
+    assert_reason(&analysis, "may have raised the baseline of send");
+}
+
+#[test]
+fn busy_host_in_the_steady_phase_does_not_hide_a_backlog() {
+    let script = with_plan(
+        with_derived_limits(),
+        "/steady_state/require",
+        json!(["deliver.p99 < 1s"]),
+    );
+    let analysis = after_busy_steady_phase(&script, "deliver.drained < 1s", 0, |events| {
+        for delivery in each(events, delivered_mut) {
+            let delay_ms = match delivery.at.0 / 1_000_000 {
+                2000..3000 => 150,
+                5000..12_000 => 100,
+                _ => 0,
+            };
+            delivery.at = delivery.at.plus(Duration::from_millis(delay_ms));
+        }
+    });
+    assert_reason(&analysis, "may have raised the baseline of deliver");
+}
+
+/// One operation in twenty takes 30 s, so the steady phase sees none of those end.
+#[test]
+fn latency_that_the_steady_phase_cannot_show_fails_no_budget() {
+    let analysis = on_host(&with_derived_limits(), "send.downtime < 100ms", &busy(0.0), |events| {
+        for op in each(events, op_mut).step_by(20) {
+            op.done = op.sent.plus(Duration::from_secs(30));
+        }
+    });
+    assert_eq!(analysis.budgets[0].verdict, BudgetVerdict::Unknown);
+    assert_reason(&analysis, "add `send.p99` to `steady_state.require`");
+}
+
+/// Stalls the harness `during` these milliseconds.
+fn stall(events: &mut Vec<Event>, during: Range<u64>) {
+    let during = Nanos::from_millis(during.start)..Nanos::from_millis(during.end);
+    for op in each(events, op_mut).filter(|it| during.contains(&it.intended)) {
+        (op.sent, op.done) = (during.end, during.end.plus(op.done.since(op.sent)));
+    }
+}
+
+#[test]
+fn stall_leaves_service_levels_undecided() {
+    for (budget, shown) in [
+        ("send.success >= 99.9%", "is inconclusive: 100.000 % ["),
+        ("send.users_within_slo > 90%", "too close"),
+        ("send.p99 < 1s", "too few reliable observations"),
+    ] {
+        let script = with_plan(with_derived_limits(), "/expect/slo", json!([budget]));
+        assert_eq!(analyze_script(&script).budgets[0].verdict, BudgetVerdict::Pass);
+        let stalled = edited(&script, |events| stall(events, 5000..5400));
+        assert_reason(&stalled, shown);
+        assert!(stalled.budgets[0].format_actual().contains('[') || budget.contains("p99"));
+    }
+}
+
+/// The service works off a queue from 1.6 s to 3.6 s.
+#[test]
+fn queue_in_the_steady_phase_is_unexplained_unless_a_stall_caused_it() {
+    let script = with_plan(
+        with_derived_limits(),
+        "/steady_state/require",
+        json!(["send.p99 < 50ms"]),
+    );
+    let is_unexplained = [1300..1600, 0..0].map(|during| {
+        let analysis = edited(&script, |events| {
+            slow_down(events, 1300..3600, 200);
+            stall(events, during);
+        });
+        analysis.reasons.iter().any(|it| it.contains("no fault explains it"))
+    });
+    assert_eq!(is_unexplained, [false, true]);
+}
+
+#[test]
+fn stall_in_the_steady_phase_does_not_hide_a_backlog() {
+    let script = with_plan(
+        with_derived_limits(),
+        "/expect/recovery",
+        json!(["deliver.drained < 1s"]),
+    );
+    let analysis = edited(&script, |events| {
+        stall(events, 2000..2200);
+        for delivery in each(events, delivered_mut) {
+            delivery.at = match delivery.at.0 / 1_000_000 {
+                2000..2210 => Nanos::from_millis(2400),
+                5000..12_000 => delivery.at.plus(Duration::from_millis(100)),
+                _ => delivery.at,
+            };
+        }
+    });
+    assert_eq!(
+        analysis.budgets[0].verdict,
+        BudgetVerdict::Fail,
+        "{:?}",
+        analysis.budgets
+    );
 }
 
 #[test]

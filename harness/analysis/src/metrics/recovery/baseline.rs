@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The default minimum success ratio.
-const SUCCESS_MIN: f64 = 0.999;
+pub(crate) const SUCCESS_MIN: f64 = 0.999;
 /// An operation whose lag exceeds the usual lag by more than this does not count for the p99. This much would raise a fast service's latency limit by half.
 const STEADY_LAG_MAX: Duration = Duration::from_millis(10);
 
@@ -46,6 +46,9 @@ pub struct Baseline {
     pub usual_lag: Duration,
     /// Up to this time, a stall of the harness kept operations out of `p99`. It is zero without such a stall.
     pub stalled_until: Nanos,
+    /// Whether `p99_max` is derived, and lower than the steady phase's p99 would be with the whole latency of the operations
+    /// that outlasted the first fault's start. Such an operation may be slow by itself, or the fault may have held it.
+    pub may_be_too_strict: bool,
 }
 
 /// The outcomes of the steady phase.
@@ -69,10 +72,18 @@ pub(crate) struct SteadySamples {
     /// The lowest latency so far, and the highest in `latencies`.
     lowest: Option<Duration>,
     highest: Duration,
-    /// For each operation in flight at the end of the phase, its age at that time, and its latency if it succeeded.
-    unfinished: Vec<(Duration, Option<Duration>)>,
+    /// The operations in flight at the end of the phase.
+    unfinished: Vec<Unfinished>,
     /// The latencies of the successes that were in flight when the phase began.
     pub(crate) carried_over: Vec<Duration>,
+}
+
+/// An operation that was in flight at the end of the steady phase. No duration includes a stall of the harness.
+struct Unfinished {
+    /// Its age at that time.
+    age: Duration,
+    /// If it succeeded, the part of its latency that was before the first fault, and all of its latency.
+    latency: Option<(Duration, Duration)>,
 }
 
 impl SteadySamples {
@@ -102,14 +113,17 @@ impl SteadySamples {
     }
 
     /// Adds an operation that was scheduled in the steady phase, which lasts until `end`.
-    pub(crate) fn add(&mut self, sample: &StoredSample, end: Nanos, is_stalled: bool) {
+    pub(crate) fn add(&mut self, sample: &StoredSample, end: Nanos, first_fault: Option<Nanos>, is_stalled: bool) {
         let stall = sample.lag.saturating_sub(self.usual_lag);
         let without_stall = sample.latency().saturating_sub(stall);
         if sample.done > end {
             let age = end.since(sample.intended).saturating_sub(stall);
             // A queue that outlasts the phase would make its operations look overdue.
             let age = if is_stalled && sample.ok { Duration::ZERO } else { age };
-            self.unfinished.push((age, sample.ok.then_some(without_stall)));
+            let undisturbed = first_fault.map(|at| at.since(sample.intended).saturating_sub(stall));
+            let undisturbed = undisturbed.map_or(without_stall, |it| it.min(without_stall));
+            let latency = sample.ok.then_some((undisturbed, without_stall));
+            self.unfinished.push(Unfinished { age, latency });
         } else if !(is_stalled && sample.is_timeout) {
             self.operations += 1;
             self.successes += usize::from(sample.ok);
@@ -129,30 +143,32 @@ impl SteadySamples {
         self.latencies.count() >= OPERATIONS_MIN.min(self.stalled.count())
     }
 
-    /// Returns the p99 of the successes, and counts the unfinished operations that say something about the steady phase.
-    fn finish(&mut self) -> Option<Duration> {
+    /// Counts the unfinished operations that say something about the steady phase. Returns the p99 of the successes, and the
+    /// p99 that they have if the first fault held none of the slow ones.
+    fn finish(&mut self) -> Option<(Duration, Duration)> {
         if !self.is_calm() {
             self.latencies.merge(&self.stalled);
         }
         let finished = self.latencies.percentile(99).map(|(p99, _)| p99);
         // One that was overdue when the phase ended was slow or lost for a reason in that phase.
-        for (age, latency) in self.unfinished.iter().filter(|(age, _)| Some(*age) > finished) {
+        let mut whole = self.latencies.clone();
+        for operation in self.unfinished.iter().filter(|it| Some(it.age) > finished) {
             self.operations += 1;
-            if let Some(latency) = latency {
+            if let Some((undisturbed, latency)) = operation.latency {
                 self.successes += 1;
-                // One that was only a little late may have been held by a fault since then.
-                let is_slow = Some(*age) > finished.map(p99_max);
-                self.latencies.add(if is_slow { *latency } else { *age });
+                self.latencies.add(undisturbed);
+                let is_slow = Some(operation.age) > finished.map(p99_max);
+                whole.add(if is_slow { latency } else { undisturbed });
             }
         }
-        self.latencies.percentile(99).map(|(p99, _)| p99)
+        Some((self.latencies.percentile(99)?.0, whole.percentile(99)?.0))
     }
 
     /// Returns the baseline of `class` for the clients in `group`. Limits come from the scenario's steady-state
     /// conditions, or else from the steady phase plus a margin. Returns `None` if no operation succeeded in the steady
     /// phase.
     pub(crate) fn baseline(mut self, history: &History, system: &str, class: Class, group: &str) -> Option<Baseline> {
-        let p99 = self.finish()?;
+        let (p99, highest_p99) = self.finish()?;
         let success = count(self.successes) / count(self.operations);
         let configured = configured(history, system, class, group);
         // A failed write counts as a failed delivery, so deliveries cannot do better than writes that fail at times.
@@ -170,6 +186,7 @@ impl SteadySamples {
             operations: self.operations,
             usual_lag: self.usual_lag,
             stalled_until: self.stalled_until,
+            may_be_too_strict: configured.1.is_none() && highest_p99 > p99_max(p99),
             // Slower ones are a backlog of the warm-up.
             carried_over: self.carried_over.iter().filter(|it| **it <= p99).count(),
         })
@@ -294,6 +311,19 @@ mod tests {
         let row = row_of(&script, |it| {
             if it.intended < at(4000) && it.done > at(4000) {
                 it.done = at(4400);
+            }
+        });
+        assert!(row.downtime_ms.low() > Some(2500.0), "{:?}", row.downtime_ms);
+    }
+
+    #[test]
+    fn fault_that_holds_overdue_operations_does_not_raise_the_latency_limit() {
+        let mut script = slowed(1.0);
+        script.outages = vec![OutageSpec::ms(4000, 7000, Effect::Slow(500.0))];
+        // The service hiccups 100 ms before the fault, which then holds those operations until it ends.
+        let row = row_of(&script, |it| {
+            if (at(3900)..at(4000)).contains(&it.intended) {
+                it.done = at(7000);
             }
         });
         assert!(row.downtime_ms.low() > Some(2500.0), "{:?}", row.downtime_ms);

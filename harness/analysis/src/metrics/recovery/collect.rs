@@ -127,10 +127,10 @@ impl Normal {
         }
     }
 
-    fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>) {
+    fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>, first_fault: Option<Nanos>) {
         let is_stalled = self.samples.is_stalled(sample);
         if steady.contains(&sample.intended) {
-            self.samples.add(sample, steady.end, is_stalled);
+            self.samples.add(sample, steady.end, first_fault, is_stalled);
         } else if sample.ok && steady.contains(&sample.done) {
             self.samples.carried_over.push(sample.latency());
         }
@@ -217,6 +217,7 @@ impl Collectors {
             self.usual_lag = lags.percentile(50).unwrap_or_default().1;
         }
         let usual_lag = self.usual_lag;
+        let first_fault = history.faults_affecting(system).filter_map(|it| it.requested).min();
         let mut add = |class: Class, sample: StoredSample| {
             let sample = sample.with_lag(&harness_lag);
             for group in self.groups.of(system, sample.session) {
@@ -227,7 +228,7 @@ impl Collectors {
                         .then(|| (class, group, Normal::new(history, class, usual_lag))),
                 );
                 let index = known.unwrap_or(normal.len() - 1);
-                normal[index].2.add(&sample, &steady);
+                normal[index].2.add(&sample, &steady, first_fault);
             }
         };
 

@@ -98,6 +98,7 @@ mod tests {
             carried_over: 0,
             usual_lag: Duration::ZERO,
             stalled_until: Nanos(0),
+            may_be_too_strict: false,
         }
     }
 

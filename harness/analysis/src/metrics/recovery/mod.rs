@@ -40,6 +40,7 @@ pub(crate) mod tests;
 mod thinning;
 
 pub use baseline::Baseline;
+pub(crate) use baseline::SUCCESS_MIN;
 pub(crate) use boundaries::heal_was_needed;
 pub(crate) use collect::Collectors;
 pub use episode::{Episode, RUN, episodes};

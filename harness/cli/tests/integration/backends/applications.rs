@@ -273,10 +273,6 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
     let later_socket = "end=$((EPOCHSECONDS + 1800))
         (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.6; exec 4<>/dev/udp/127.0.0.1/9; exec sleep 100) &
         exec 3<>/dev/udp/127.0.0.1/9";
-    // A helper without the library runs in the middle of the fault, but not at its start or its heal.
-    let brief_helper = "end=$((EPOCHSECONDS + 1800))
-        (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.6; env -i sleep 0.6) &
-        exec 3<>/dev/udp/127.0.0.1/9";
     // Without a socket, the shell could be a wrapper around the real worker.
     for (connect, code, reason) in [
         ("exec 3<>/dev/udp/127.0.0.1/9", 0, None),
@@ -290,15 +286,36 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
         ),
         (late_socket, 5, Some("did not read its wall clock")),
         (later_socket, 5, Some("did not read its wall clock")),
-        (brief_helper, 5, Some("has not loaded libfaketime")),
     ] {
         let skew = json!({ "target": "worker.n1", "offset": "1h" });
         let steps = json!([{ "at": "0s", "clock_skew": skew, "heal_after": "3s" }]);
-        let mut scenario = scenario("{db.n1.address:client}", steps);
-        let script = format!("{connect}; while sleep 0.1; do echo working at $EPOCHSECONDS; done");
-        scenario["systems"]["worker"] =
-            json!({ "kind": "command", "nodes": 1, "command": ["bash", "-c", script], "ready": { "log": "working" } });
+        let scenario = with_clock_reader(connect, steps);
         assert_output(&run(&Bench::new(), &scenario), code, reason.as_slice());
+    }
+}
+
+/// Returns a scenario with a worker that runs the shell command `first`, and then keeps reading its clock.
+fn with_clock_reader(first: &str, steps: Value) -> Value {
+    let mut scenario = scenario("{db.n1.address:client}", steps);
+    let script = format!("{first}; while sleep 0.1; do echo working at $EPOCHSECONDS; done");
+    scenario["systems"]["worker"] =
+        json!({ "kind": "command", "nodes": 1, "command": ["bash", "-c", script], "ready": { "log": "working" } });
+    scenario
+}
+
+pub(super) fn clock_faults_notice_a_brief_helper_without_the_library() {
+    // The helper runs in the middle of the fault, but not at its start or its heal.
+    let helper = "end=$((EPOCHSECONDS + 1800))
+        (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.6; env -i sleep 0.6) &
+        exec 3<>/dev/udp/127.0.0.1/9";
+    let shift = json!({ "target": "worker.n1", "offset": "1h" });
+    for step in [
+        json!({ "at": "0s", "clock_skew": shift, "heal_after": "3s" }),
+        json!({ "at": "0s", "clock_jump": shift }),
+    ] {
+        let mut scenario = with_clock_reader(helper, json!([step]));
+        scenario["settle"] = json!({ "stable_for": "3s" });
+        assert_output(&run(&Bench::new(), &scenario), 5, &["has not loaded libfaketime"]);
     }
 }
 
