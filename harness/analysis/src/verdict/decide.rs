@@ -14,7 +14,7 @@ use firedrill_core::{
 };
 
 use super::{
-    baseline::{Hidden, excuse_strict_limits, hidden_by},
+    baseline::{Hidden, excuse_strict_limits},
     budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
     cross_check::Answers,
     host::{Overload, exceeded, excuse_lag},
@@ -61,7 +61,7 @@ pub(super) fn decide(
         metrics: &metrics,
         operations: &operations,
     };
-    let hidden = Vec::from_iter(overload.iter().flat_map(|it| hidden_by(it, measured, &recovery)));
+    let hidden = Hidden::of(&history, &recovery);
     let (mut budgets, overload) = judge_budgets(measured, &load, &mut recovery, overload, &hidden);
     if evidence != Evidence::WholeLoad {
         // A failed driver's delays cannot be told from the system's, and a stopped run had no time to recover.
@@ -78,7 +78,7 @@ pub(super) fn decide(
     }
 
     let mut lag = validity::excessive_lag(&history, &load);
-    let host_was_slow = overload.as_ref().is_some_and(|it| it.is_noticeable) || lag.is_some();
+    let host_was_slow = overload.as_ref().is_some_and(|it| it.is_noticeable) || lag.is_some() || !hidden.is_empty();
     let is_too_close = |it: &BudgetResult| it.verdict == BudgetVerdict::Unknown && it.actual.value().is_some();
     let decisive_lag = lag.take_if(|_| budgets.iter().any(is_too_close));
     let invalid = [
@@ -89,7 +89,7 @@ pub(super) fn decide(
     let unreliable = [
         contradicted_recoveries.clone(),
         validity::timing_problems(&history, &recovery, &metrics.load),
-        Vec::from_iter(hidden.iter().filter(|it| it.is_open).map(Hidden::describe)),
+        Vec::from_iter(hidden.iter().filter_map(Hidden::unless_recovered)),
     ];
     let mut reasons = mishaps(&history, overload.as_ref());
     reasons.extend(
@@ -200,14 +200,13 @@ fn judge_budgets(
         }
     }
     excuse_lag(measured, load, &mut budgets);
-    excuse_strict_limits(recovery, &mut budgets);
+    excuse_strict_limits(measured, recovery, &mut budgets);
     hidden.iter().for_each(|it| it.doubt(&mut budgets));
     // A moment of overload is named as the cause only if it may have broken a budget or raised a baseline.
     let mut overload =
         overload.filter(|it| it.excuse(measured, recovery, &mut budgets) || it.is_sustained() || !hidden.is_empty());
     if let Some(overload) = &mut overload {
         overload.widen(measured, recovery);
-        overload.is_noticeable |= !hidden.is_empty();
         // A budget shows the same interval as the table.
         for (budget, widened) in budgets.iter_mut().zip(evaluate_budgets(measured, recovery)) {
             budget.actual = widened.actual;

@@ -22,12 +22,10 @@ use crate::{
     verdict::budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
     window::{
         History,
-        host::{cpu_delay_ms, length_ms, slow_disk_ms, steal},
+        host::{cpu_delay_ms, delay_ms, length_ms, slow_disk_ms, steal},
     },
 };
 
-/// The number of consecutive disk requests that one operation is assumed to wait for.
-const DISK_REQUESTS: f64 = 4.0;
 /// A run that moves this many bytes per second may have slowed the disk itself.
 const OWN_DISK_RATE_MAX: f64 = 8_000_000.0;
 /// A thread that waits for this share of the time cannot keep up, so queues may grow for as long as that lasts.
@@ -85,14 +83,9 @@ impl Overload {
         let own_rate = samples.clone().map(|it| it.own_disk_bytes as f64).sum::<f64>() / (sampled_ms / 1e3);
         let disk = |it: &HostSample| slow_disk_ms(it).filter(|_| own_rate < OWN_DISK_RATE_MAX);
         let interval = |it: &HostSample| {
-            let delays = [
-                cpu_delay_ms(it),
-                steal(it).map(|share| share * length_ms(it)),
-                disk(it).map(|ms| (ms * DISK_REQUESTS).min(length_ms(it)).max(ms)),
-            ];
             Some(Interval {
                 during: it.from..it.at,
-                lost_ms: delays.into_iter().flatten().reduce(|a, b| a + b)?,
+                lost_ms: delay_ms(it, disk(it))?,
             })
         };
         let intervals: Vec<Interval> = samples.clone().filter_map(interval).collect();
@@ -130,7 +123,7 @@ impl Overload {
     }
 
     /// Returns the most that the host delayed the run `during` this time.
-    pub(super) fn lost_ms(&self, during: &Range<Nanos>) -> f64 {
+    fn lost_ms(&self, during: &Range<Nanos>) -> f64 {
         let later = &self.intervals[self.intervals.partition_point(|it| it.during.end <= during.start)..];
         let overlapping = later.iter().take_while(|it| it.during.start < during.end);
         overlapping.map(|it| it.lost_ms).sum()

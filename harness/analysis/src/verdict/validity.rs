@@ -351,7 +351,10 @@ fn check_unexplained_outages(history: &History, system: &str, recovered: &System
                 .find(|effective| *effective > outage.from);
             let lasted = end.min(next.unwrap_or(end)).since(outage.from);
             // Without an onset, only the harness was late. A stall in the steady phase also explains the queue that it leaves.
-            let stalled_until = recovered.baselines.get(class).map_or(Nanos(0), |it| it.stalled_until);
+            let stalled_until = recovered
+                .baselines
+                .get(class)
+                .map_or(Nanos(0), |it| it.doubts.stalled_until);
             let is_stall = onset.is_none() || end <= stalled_until.plus(UNEXPLAINED_MIN);
             if lasted >= UNEXPLAINED_MIN && !is_stall {
                 problems.push(format!(

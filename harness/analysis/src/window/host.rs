@@ -2,7 +2,7 @@
 //!
 //! For example, an hour on an idle host is one sample for each phase of the run.
 
-use std::ops::Range;
+use std::{ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
@@ -16,6 +16,8 @@ const OTHERS_MIN_IF_WAITING: f64 = 0.25;
 const PRESSURE_MIN: f64 = 0.25;
 const STEAL_MIN: f64 = 0.2;
 const DISK_LATENCY_MS_MIN: f64 = 100.0;
+/// The number of consecutive disk requests that one operation is assumed to wait for.
+const DISK_REQUESTS: f64 = 4.0;
 
 pub(crate) fn length_ms(sample: &HostSample) -> f64 {
     millis(sample.at.since(sample.from))
@@ -44,11 +46,34 @@ pub(crate) fn slow_disk_ms(sample: &HostSample) -> Option<f64> {
     sample.disk_latency_ms.filter(|ms| *ms >= DISK_LATENCY_MS_MIN)
 }
 
+/// Returns the most that the host delayed the run in the sample's interval, if it was overloaded. `disk_ms` is the latency of a
+/// slow disk, if that counts.
+pub(crate) fn delay_ms(sample: &HostSample, disk_ms: Option<f64>) -> Option<f64> {
+    let delays = [
+        cpu_delay_ms(sample),
+        steal(sample).map(|share| share * length_ms(sample)),
+        disk_ms.map(|ms| (ms * DISK_REQUESTS).min(length_ms(sample)).max(ms)),
+    ];
+    delays.into_iter().flatten().reduce(|a, b| a + b)
+}
+
+fn overlapping(samples: &[HostSample], during: Range<Nanos>) -> impl Iterator<Item = &HostSample> {
+    let later = &samples[samples.partition_point(|it| it.at <= during.start)..];
+    later.iter().take_while(move |it| it.from < during.end)
+}
+
+/// Returns the most that the host delayed the run `during` this time.
+pub(crate) fn delay_during(samples: &[HostSample], during: Range<Nanos>) -> Duration {
+    let ms: f64 = overlapping(samples, during)
+        .filter_map(|it| delay_ms(it, slow_disk_ms(it)))
+        .sum();
+    // Through `Nanos`, so that a damaged history cannot overflow a sum of delays.
+    Duration::from_nanos(Nanos::from_duration(Duration::try_from_secs_f64(ms / 1e3).unwrap_or_default()).0)
+}
+
 /// Returns the most that other programs and the hypervisor delayed the run `during` this time.
 pub(crate) fn processor_delay_ms(samples: &[HostSample], during: Range<Nanos>) -> f64 {
-    let overlapping = samples.iter().filter(|it| it.from < during.end && during.start < it.at);
-    let delays = overlapping.flat_map(|it| [cpu_delay_ms(it), steal(it).map(|share| share * length_ms(it))]);
-    delays.flatten().sum()
+    overlapping(samples, during).filter_map(|it| delay_ms(it, None)).sum()
 }
 
 /// Adds `next` to `samples`. The current phase began at `phase_start`.

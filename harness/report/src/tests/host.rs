@@ -271,6 +271,21 @@ fn busy_host_in_the_steady_phase_does_not_hide_a_backlog() {
     assert_reason(&analysis, "may have raised the baseline of deliver");
 }
 
+/// One operation in twenty takes 4 s, and the fault resets those that are in flight.
+#[test]
+fn slow_operations_that_the_first_fault_ends_fail_no_budget() {
+    let analysis = on_host(&with_derived_limits(), "send.downtime < 5s", &busy(0.0), |events| {
+        let fault = Nanos::from_millis(5001);
+        for op in each(events, op_mut).step_by(20) {
+            op.done = op.sent.plus(Duration::from_secs(4));
+            if (op.sent..op.done).contains(&fault) {
+                (op.done, op.outcome) = (fault, Outcome::Unknown);
+            }
+        }
+    });
+    assert_ne!(analysis.budgets[0].verdict, BudgetVerdict::Fail);
+}
+
 /// One operation in twenty takes 30 s, so the steady phase sees none of those end.
 #[test]
 fn latency_that_the_steady_phase_cannot_show_fails_no_budget() {
@@ -304,6 +319,106 @@ fn stall_leaves_service_levels_undecided() {
         assert_reason(&stalled, shown);
         assert!(stalled.budgets[0].format_actual().contains('[') || budget.contains("p99"));
     }
+}
+
+/// Returns the verdict of `send.downtime < 1s` with derived limits, after `edit`.
+fn downtime_verdict(edit: impl FnOnce(&mut Vec<Event>)) -> BudgetVerdict {
+    on_host(&with_derived_limits(), "send.downtime < 1s", &busy(0.0), edit).budgets[0].verdict
+}
+
+/// Makes every `step`th operation fail that is scheduled `during` these milliseconds.
+fn refuse(events: &mut Vec<Event>, during: Range<u64>, step: usize) {
+    let during = Nanos::from_millis(during.start)..Nanos::from_millis(during.end);
+    for op in each(events, op_mut)
+        .filter(|it| during.contains(&it.intended))
+        .step_by(step)
+    {
+        op.outcome = Outcome::Unknown;
+    }
+}
+
+/// A server that is 90 % busy works off the queue of a pause of 400 ms that began at `from_ms`.
+fn work_off_queue(events: &mut Vec<Event>, from_ms: u64) {
+    let (from, empty) = (Nanos::from_millis(from_ms), Nanos::from_millis(from_ms + 4000));
+    for op in each(events, op_mut).filter(|it| (from..empty).contains(&it.intended)) {
+        op.done = op.done.max(op.intended.plus(empty.since(op.intended) / 10));
+    }
+}
+
+#[test]
+fn no_disturbance_of_the_steady_phase_lets_a_slowdown_pass() {
+    let disturbances: [fn(&mut Vec<Event>); 4] = [
+        |events| {
+            stall(events, 600..1000);
+            work_off_queue(events, 600);
+        },
+        |events| {
+            slow_down(events, 1000..1010, 390);
+            stall(events, 1200..1600);
+            work_off_queue(events, 1200);
+        },
+        |events| {
+            let (from, at) = (Nanos::from_millis(1000), Nanos::from_millis(1500));
+            events.retain(|it| !matches!(it, Event::Host(sample) if sample.from == from));
+            events.push(Event::Host(HostSample { from, at, ..starved() }));
+            work_off_queue(events, 1000);
+        },
+        |events| {
+            let lag = Duration::from_millis(60);
+            for op in each(events, op_mut).filter(|it| it.intended < Nanos::from_millis(4000)) {
+                (op.sent, op.done) = (op.sent.plus(lag), op.done.plus(lag));
+            }
+        },
+    ];
+    assert_eq!(
+        downtime_verdict(|it| slow_down(it, 5000..8000, 150)),
+        BudgetVerdict::Fail
+    );
+    for (index, disturb) in disturbances.into_iter().enumerate() {
+        let verdict = downtime_verdict(|events| {
+            disturb(events);
+            slow_down(events, 5000..8000, 150);
+        });
+        assert_eq!(verdict, BudgetVerdict::Unknown, "disturbance {index}");
+    }
+}
+
+#[test]
+fn host_that_stays_busy_hides_no_lasting_slowdown() {
+    let verdicts = [80, 120].map(|latency_ms| {
+        let analysis = on_host(&with_derived_limits(), "send.downtime < 1s", &busy(1.8), |events| {
+            slow_down(events, 0..16_000, 80);
+            slow_down(events, 5000..8000, latency_ms);
+        });
+        analysis.budgets[0].verdict
+    });
+    assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+}
+
+#[test]
+fn errors_after_a_stall_in_the_steady_phase_hide_no_later_errors() {
+    let verdict = downtime_verdict(|events| {
+        stall(events, 2000..2300);
+        refuse(events, 2100..2300, 1);
+        refuse(events, 5000..8000, 30);
+    });
+    assert_eq!(verdict, BudgetVerdict::Unknown);
+}
+
+/// The service pauses for 100 ms in every 1.5 s, and the fault does no harm.
+#[test]
+fn stalls_that_meet_the_pauses_of_a_service_fail_no_budget() {
+    let verdicts = [0, 25].map(|stall_ms| {
+        downtime_verdict(|events| {
+            for at in (1500..16_000).step_by(1500) {
+                slow_down(events, at..at + 100, 100);
+            }
+            for at in [1500, 3000] {
+                stall(events, at - stall_ms..at);
+            }
+        })
+    });
+    assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
 }
 
 /// The service works off a queue from 1.6 s to 3.6 s.

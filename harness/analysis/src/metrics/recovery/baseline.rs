@@ -7,13 +7,14 @@ use firedrill_core::{
         Nanos,
         expr::{Metric, Op},
     },
-    history::{Class, p99_max},
+    history::{Class, HostSample, p99_max},
 };
 
 use crate::{
     metrics::{
         Quantiles,
         recovery::{
+            doubts::{Disturbances, Doubts},
             harness_lag::normal_lag,
             outage::OPERATIONS_MIN,
             sample::{ALL_CLIENTS, Sample, StoredSample, count},
@@ -23,9 +24,9 @@ use crate::{
 };
 
 /// The default minimum success ratio.
-pub(crate) const SUCCESS_MIN: f64 = 0.999;
+const SUCCESS_MIN: f64 = 0.999;
 /// An operation whose lag exceeds the usual lag by more than this does not count for the p99. This much would raise a fast service's latency limit by half.
-const STEADY_LAG_MAX: Duration = Duration::from_millis(10);
+pub(super) const STEADY_LAG_MAX: Duration = Duration::from_millis(10);
 
 /// The limits within which a window of operations counts as normal.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -44,11 +45,8 @@ pub struct Baseline {
     pub carried_over: usize,
     /// The median lag of the harness in the steady phase.
     pub usual_lag: Duration,
-    /// Up to this time, a stall of the harness kept operations out of `p99`. It is zero without such a stall.
-    pub stalled_until: Nanos,
-    /// Whether `p99_max` is derived, and lower than the steady phase's p99 would be with the whole latency of the operations
-    /// that outlasted the first fault's start. Such an operation may be slow by itself, or the fault may have held it.
-    pub may_be_too_strict: bool,
+    /// What a disturbed steady phase leaves open.
+    pub(crate) doubts: Doubts,
 }
 
 /// The outcomes of the steady phase.
@@ -63,6 +61,11 @@ pub(crate) struct SteadySamples {
     latencies: Quantiles,
     /// The latencies of the successes that a stall may have delayed, less that stall.
     stalled: Quantiles,
+    /// The latencies of all successes, less the most that any disturbance can have added.
+    calm: Quantiles,
+    disturbances: Disturbances,
+    /// The number of failures that a disturbance or the first fault may have caused.
+    doubtful_failures: usize,
     /// The median lag of the harness. Only a lag beyond it shows a stall.
     usual_lag: Duration,
     /// Until when the system may be busy with the operations that the latest stall released at once.
@@ -82,8 +85,17 @@ pub(crate) struct SteadySamples {
 struct Unfinished {
     /// Its age at that time.
     age: Duration,
-    /// If it succeeded, the part of its latency that was before the first fault, and all of its latency.
-    latency: Option<(Duration, Duration)>,
+    /// The part of its latency that was before the first fault.
+    until_fault: Duration,
+    latency: Duration,
+    ok: bool,
+    /// Whether a disturbance or the first fault may have decided its outcome.
+    is_doubtful: bool,
+}
+
+/// Returns the latency limit for the lower value `calm`, if `limit` is more than half as high again.
+fn calm_limit(calm: Option<(Duration, Duration)>, limit: Duration) -> Option<Duration> {
+    calm.map(|(low, _)| p99_max(low)).filter(|it| limit > it.mul_f64(1.5))
 }
 
 impl SteadySamples {
@@ -112,18 +124,42 @@ impl SteadySamples {
         self.is_queueing
     }
 
-    /// Adds an operation that was scheduled in the steady phase, which lasts until `end`.
-    pub(crate) fn add(&mut self, sample: &StoredSample, end: Nanos, first_fault: Option<Nanos>, is_stalled: bool) {
+    /// Takes the next sample in the order of `intended`. Returns the most that the harness and the host can have added to its
+    /// latency.
+    pub(crate) fn possible_delay(&mut self, sample: &StoredSample, host: &[HostSample]) -> Duration {
+        let stall = sample.lag.saturating_sub(self.usual_lag);
+        self.usual_lag + self.disturbances.delay_of(sample, stall, host)
+    }
+
+    /// Adds an operation that was scheduled in the steady phase, which lasts until `end`. `delay` is its
+    /// [possible delay](Self::possible_delay).
+    pub(crate) fn add(
+        &mut self,
+        sample: &StoredSample,
+        (end, first_fault): (Nanos, Option<Nanos>),
+        is_stalled: bool,
+        delay: Duration,
+    ) {
         let stall = sample.lag.saturating_sub(self.usual_lag);
         let without_stall = sample.latency().saturating_sub(stall);
+        let until_fault = sample
+            .done
+            .min(first_fault.unwrap_or(sample.done))
+            .since(sample.intended);
+        if sample.ok {
+            self.calm.add(until_fault.saturating_sub(delay));
+        }
+        let is_doubtful = delay > STEADY_LAG_MAX || until_fault < sample.latency();
         if sample.done > end {
             let age = end.since(sample.intended).saturating_sub(stall);
-            // A queue that outlasts the phase would make its operations look overdue.
-            let age = if is_stalled && sample.ok { Duration::ZERO } else { age };
-            let undisturbed = first_fault.map(|at| at.since(sample.intended).saturating_sub(stall));
-            let undisturbed = undisturbed.map_or(without_stall, |it| it.min(without_stall));
-            let latency = sample.ok.then_some((undisturbed, without_stall));
-            self.unfinished.push(Unfinished { age, latency });
+            self.unfinished.push(Unfinished {
+                // A queue that outlasts the phase would make its operations look overdue.
+                age: if is_stalled && sample.ok { Duration::ZERO } else { age },
+                until_fault: until_fault.saturating_sub(stall),
+                latency: without_stall,
+                ok: sample.ok,
+                is_doubtful,
+            });
         } else if !(is_stalled && sample.is_timeout) {
             self.operations += 1;
             self.successes += usize::from(sample.ok);
@@ -133,7 +169,7 @@ impl SteadySamples {
                     self.highest = self.highest.max(sample.latency());
                 }
                 (true, true) => self.stalled.add(without_stall),
-                (false, _) => {}
+                (false, _) => self.doubtful_failures += usize::from(is_doubtful),
             }
         }
     }
@@ -144,21 +180,25 @@ impl SteadySamples {
     }
 
     /// Counts the unfinished operations that say something about the steady phase. Returns the p99 of the successes, and the
-    /// p99 that they have if the first fault held none of the slow ones.
+    /// p99 that they have if all slow operations were slow by themselves.
     fn finish(&mut self) -> Option<(Duration, Duration)> {
+        let mut whole = self.latencies.clone();
+        whole.merge(&self.stalled);
         if !self.is_calm() {
-            self.latencies.merge(&self.stalled);
+            self.latencies = whole.clone();
         }
         let finished = self.latencies.percentile(99).map(|(p99, _)| p99);
         // One that was overdue when the phase ended was slow or lost for a reason in that phase.
-        let mut whole = self.latencies.clone();
         for operation in self.unfinished.iter().filter(|it| Some(it.age) > finished) {
             self.operations += 1;
-            if let Some((undisturbed, latency)) = operation.latency {
-                self.successes += 1;
-                self.latencies.add(undisturbed);
+            self.successes += usize::from(operation.ok);
+            self.doubtful_failures += usize::from(!operation.ok && operation.is_doubtful);
+            if operation.ok {
+                self.latencies.add(operation.until_fault);
+            }
+            if operation.ok || operation.is_doubtful {
                 let is_slow = Some(operation.age) > finished.map(p99_max);
-                whole.add(if is_slow { latency } else { undisturbed });
+                whole.add(if is_slow { operation.latency } else { operation.age });
             }
         }
         Some((self.latencies.percentile(99)?.0, whole.percentile(99)?.0))
@@ -178,15 +218,27 @@ impl SteadySamples {
         let inherited = writes
             .filter_map(|it| self::configured(history, system, it, group).0)
             .reduce(f64::min);
+        let required_success = configured.0.or(inherited);
+        let mut doubts = Doubts {
+            stalled_until: self.stalled_until,
+            calm_backlog_limit: calm_limit(self.calm.percentile(100), self.highest).filter(|_| class == Class::Deliver),
+            allows_errors: required_success.is_none()
+                && success < SUCCESS_MIN
+                && self.doubtful_failures * 3 > self.operations - self.successes,
+            ..Doubts::NONE
+        };
+        if configured.1.is_none() {
+            doubts.too_strict_by = p99_max(highest_p99).saturating_sub(p99_max(p99));
+            doubts.calm_limit = calm_limit(self.calm.percentile(99), p99_max(p99));
+        }
         Some(Baseline {
-            success_min: configured.0.or(inherited).unwrap_or_else(|| success.min(SUCCESS_MIN)),
+            success_min: required_success.unwrap_or_else(|| success.min(SUCCESS_MIN)),
             p99_max: configured.1.unwrap_or_else(|| p99_max(p99)),
             success,
             p99,
             operations: self.operations,
             usual_lag: self.usual_lag,
-            stalled_until: self.stalled_until,
-            may_be_too_strict: configured.1.is_none() && highest_p99 > p99_max(p99),
+            doubts,
             // Slower ones are a backlog of the warm-up.
             carried_over: self.carried_over.iter().filter(|it| **it <= p99).count(),
         })

@@ -7,13 +7,14 @@ use std::{cell::LazyCell, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
-    history::{Class, Phase, Trigger},
+    history::{Class, HostSample, Phase, Trigger},
 };
 use smallvec::SmallVec;
 
 use super::{
     backlog::{BacklogBuilder, UsualBacklog},
     baseline::{Baseline, SteadySamples},
+    doubts::SuspectFinder,
     episode::start,
     harness_lag::{HarnessLag, normal_lag},
     held_sessions::HeldSessions,
@@ -39,6 +40,7 @@ struct Collector {
     thinner: Thinner,
     baseline: Option<Baseline>,
     backlog: Option<BacklogBuilder>,
+    suspects: SuspectFinder,
     closed: Findings,
     /// The scheduled time of the latest sample, and the time at which to look for the end of the segment.
     latest: Nanos,
@@ -53,6 +55,7 @@ impl Collector {
             thinned: self.thinner.finish(),
             baseline: self.baseline,
             backlog: self.backlog.map(BacklogBuilder::finish),
+            suspects: self.suspects.found,
             earlier: self.closed,
         }
     }
@@ -127,10 +130,11 @@ impl Normal {
         }
     }
 
-    fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>, first_fault: Option<Nanos>) {
+    fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>, first_fault: Option<Nanos>, host: &[HostSample]) {
         let is_stalled = self.samples.is_stalled(sample);
+        let delay = self.samples.possible_delay(sample, host);
         if steady.contains(&sample.intended) {
-            self.samples.add(sample, steady.end, first_fault, is_stalled);
+            self.samples.add(sample, (steady.end, first_fault), is_stalled, delay);
         } else if sample.ok && steady.contains(&sample.done) {
             self.samples.carried_over.push(sample.latency());
         }
@@ -228,7 +232,7 @@ impl Collectors {
                         .then(|| (class, group, Normal::new(history, class, usual_lag))),
                 );
                 let index = known.unwrap_or(normal.len() - 1);
-                normal[index].2.add(&sample, &steady, first_fault);
+                normal[index].2.add(&sample, &steady, first_fault, &history.host);
             }
         };
 
@@ -258,6 +262,7 @@ impl Collectors {
             thinner: Thinner::new(baseline.as_ref()),
             baseline,
             backlog: backlog.map(BacklogBuilder::new),
+            suspects: SuspectFinder::default(),
             closed: Findings::default(),
             latest: Nanos(0),
             next_attempt: load_window(history).start.plus(SEGMENT_MIN),
@@ -283,6 +288,7 @@ impl Collectors {
     pub(crate) fn add(&mut self, history: &History, system: &SystemView, samples: &[(Class, StoredSample)]) {
         self.update_timeline(history, system);
         let (load, allows_loss) = (load_window(history), system.guarantee.is_some_and(|it| it.allows_loss));
+        let steady_end = steady_phase(history).unwrap_or_default().end;
         // The operations that serve the checkers are too few for a baseline.
         for (class, sample) in samples
             .iter()
@@ -311,6 +317,9 @@ impl Collectors {
                 let sample = limit.map_or(Some(*sample), |limit| self.held.0.without_holds(sample, limit));
                 if let Some(sample) = sample.filter(|it| load.contains(&it.intended)) {
                     collector.thinner.add(&sample);
+                    if let Some(baseline) = collector.baseline.as_ref().filter(|_| sample.intended >= steady_end) {
+                        collector.suspects.add(&sample, baseline, &history.host);
+                    }
                     collector.latest = sample.intended;
                 }
             }

@@ -134,8 +134,7 @@ mod tests {
         operations: 500,
         carried_over: 0,
         usual_lag: Duration::ZERO,
-        stalled_until: Nanos(0),
-        may_be_too_strict: false,
+        doubts: crate::metrics::recovery::doubts::Doubts::NONE,
     };
 
     fn goodput_ratio(

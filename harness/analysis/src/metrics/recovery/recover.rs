@@ -9,6 +9,7 @@ use crate::{
         Measurement,
         recovery::{
             baseline::Baseline,
+            doubts::Suspects,
             episode::{Episode, RUN, episodes},
             full_recovery::{StatusPage, all_clear, full_recovery},
             harness_lag::HarnessLag,
@@ -40,6 +41,10 @@ pub struct SystemRecovery {
     /// For each class and the id of each fault, the longest time without any success before the heal was requested. Times of
     /// about 100 ms or less are left out.
     pub(crate) silences: BTreeMap<Class, Vec<(String, Range<Nanos>)>>,
+    /// The operations that only a doubtful baseline counts as normal, with their class and client group.
+    pub(crate) suspects: Vec<(Class, String, Suspects)>,
+    /// Each class and client group whose latency limit may be too low, and by how much.
+    pub(crate) too_strict_by: Vec<(Class, String, Duration)>,
 }
 
 impl SystemRecovery {
@@ -85,7 +90,7 @@ pub(crate) struct RecoverySamples {
 /// Analyzes the recovery of one system. The rows for the whole run come first.
 ///
 /// `latency_margin` is added to the latency limit of every baseline. It is zero, except to ask whether an overloaded host
-/// explains a slow recovery.
+/// or too strict a baseline explains a slow recovery.
 pub(crate) fn analyze(
     history: &History,
     system: &SystemView,
@@ -143,6 +148,17 @@ pub(crate) fn analyze(
         };
         let rows = Vec::from_iter(episodes.iter().zip(&shared).map(row));
         found.rows.extend(rows.iter().map(|row| aggregate(&parts, row, &rows)));
+        let suspects = segment.suspects.iter().cloned();
+        found
+            .suspects
+            .extend(suspects.map(|it| (segment.class, segment.group.clone(), it)));
+        if let Some(margin) = segment
+            .baseline
+            .map(|it| it.doubts.too_strict_by)
+            .filter(|it| !it.is_zero())
+        {
+            found.too_strict_by.push((segment.class, segment.group.clone(), margin));
+        }
         if segment.group == ALL_CLIENTS {
             found.add_class(
                 segment.class,

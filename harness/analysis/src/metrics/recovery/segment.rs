@@ -18,6 +18,7 @@ use crate::{
     metrics::recovery::{
         backlog::Backlog,
         baseline::Baseline,
+        doubts::Suspects,
         episode::{Episode, REACTION, episodes_until, start},
         gaps::Gaps,
         goodput::SteadyRate,
@@ -51,6 +52,8 @@ pub(crate) struct Segment {
     pub(crate) baseline: Option<Baseline>,
     /// Only deliveries have one. It covers the whole run so far.
     pub(crate) backlog: Option<Backlog>,
+    /// Those of the whole run so far.
+    pub(crate) suspects: Vec<Suspects>,
     /// What the closed segments have shown.
     pub(crate) earlier: Findings,
 }

@@ -91,8 +91,7 @@ mod tests {
             operations: 500,
             carried_over: 0,
             usual_lag: Duration::ZERO,
-            stalled_until: Nanos(0),
-            may_be_too_strict: false,
+            doubts: crate::metrics::recovery::doubts::Doubts::NONE,
         };
         assert!(baseline.normal_latency() >= Duration::from_millis(400));
         for (stalled_from, start) in [(9990, 10_000), (9700, 9690)] {

@@ -614,8 +614,7 @@ mod tests {
         operations: 100,
         carried_over: 0,
         usual_lag: Duration::ZERO,
-        stalled_until: Nanos(0),
-        may_be_too_strict: false,
+        doubts: crate::metrics::recovery::doubts::Doubts::NONE,
     };
 
     /// Returns 20 s of operations, one every 10 ms, from `sessions` sessions in turn. `change` gets each one's time.
