@@ -18,7 +18,7 @@ use super::{
     host::exceeded,
 };
 use crate::{
-    metrics::recovery::{ALL_CLIENTS, BLIP_MAX, Suspects, SystemRecovery, WINDOW},
+    metrics::recovery::{ALL_CLIENTS, BLIP_MAX, Outage, Suspects, SystemRecovery, WINDOW},
     window::History,
 };
 
@@ -28,7 +28,8 @@ pub(super) struct Hidden {
     class: Class,
     group: String,
     suspects: Suspects,
-    /// The time from the first fault to the last of them.
+    /// The most that they can add to a recovery time: the time from the first fault to the last of them, or else the time by
+    /// which they would lengthen a measured outage.
     span: Duration,
     /// Whether the load ended too soon after them to show a recovery.
     is_open: bool,
@@ -46,19 +47,24 @@ impl Hidden {
             for (class, group, suspects) in found.suspects.iter().filter(|(.., it)| it.during.end >= first_fault) {
                 let during = &suspects.during;
                 let mut outages = found.outages.get(class).into_iter().flatten();
-                let is_measured = outages
-                    .any(|it| it.from <= during.start.plus(BLIP_MAX) && during.end <= it.end(load_end).plus(BLIP_MAX));
+                let is_around = |it: &&Outage| {
+                    it.from <= during.start.plus(BLIP_MAX) && during.end <= it.end(load_end).plus(BLIP_MAX)
+                };
+                let around = outages
+                    .find(is_around)
+                    .filter(|_| group == ALL_CLIENTS && !suspects.is_backlog);
+                let longer_by = around.map(|it| it.from.since(during.start) + during.end.since(it.end(load_end)));
                 // One operation is no outage in a window of at least a hundred.
                 let operations = found.baselines.get(class).map_or(0, |it| it.operations);
                 let is_dense = WINDOW.saturating_mul(operations.try_into().unwrap_or(u32::MAX)) >= 100 * to.since(from);
                 let is_stray = suspects.count == 1 && is_dense && group == ALL_CLIENTS;
-                if suspects.is_backlog || !(is_measured || is_stray) {
+                if longer_by != Some(Duration::ZERO) && !is_stray {
                     hidden.push(Self {
                         system: system.clone(),
                         class: *class,
                         group: group.clone(),
                         suspects: suspects.clone(),
-                        span: during.end.since(first_fault),
+                        span: longer_by.unwrap_or_else(|| during.end.since(first_fault)),
                         is_open: !suspects.is_backlog && during.end.plus(history.stable_for()) > load_end,
                     });
                 }
@@ -69,7 +75,7 @@ impl Hidden {
 
     fn describe(&self) -> String {
         format!(
-            "a busy host or a stall in the steady phase may have raised the baseline of {} on {}, which would hide slow or \
+            "a busy host, a stall or the first fault may have raised the baseline of {} on {}, which would hide slow or \
              failed operations up to {:.1} s",
             self.class,
             self.system,
@@ -82,23 +88,31 @@ impl Hidden {
         (self.is_open && self.group == ALL_CLIENTS).then(|| self.describe())
     }
 
-    /// Makes the budgets inconclusive that were met, but might not be with a stricter baseline.
-    pub(super) fn doubt(&self, budgets: &mut [BudgetResult]) {
-        let may_break = |expr: Expr, budget: &BudgetResult| {
-            let is_selected = expr.metric.scope == Scope::Recovery
-                && expr.is_about(self.class)
-                && expr.group() == self.group
-                && expr.system().is_none_or(|it| it == self.system);
-            let is_about_backlog = matches!(expr.metric.id, Metric::Drained | Metric::TimeToFullRecovery);
-            let highest = budget.actual.high().map(|high| high + millis(self.span));
-            let has_room =
-                expr.metric.unit == Unit::Millis && !self.is_open && highest.is_some_and(|it| expr.holds(it));
-            is_selected && (is_about_backlog || !self.suspects.is_backlog) && !has_room
+    fn affects(&self, expr: &Expr) -> bool {
+        let is_about_backlog = matches!(expr.metric.id, Metric::Drained | Metric::TimeToFullRecovery);
+        expr.metric.scope == Scope::Recovery
+            && expr.is_about(self.class)
+            && expr.group() == self.group
+            && expr.system().is_none_or(|it| it == self.system)
+            && (is_about_backlog || !self.suspects.is_backlog)
+    }
+}
+
+/// Makes the budgets inconclusive that were met, but might not be with a stricter baseline.
+pub(super) fn doubt_lax_limits(hidden: &[Hidden], budgets: &mut [BudgetResult]) {
+    for budget in budgets.iter_mut().filter(|it| it.verdict == BudgetVerdict::Pass) {
+        let Ok(expr) = budget.expr.parse::<Expr>() else {
+            continue;
         };
-        for budget in budgets.iter_mut().filter(|it| it.verdict == BudgetVerdict::Pass) {
-            if budget.expr.parse().is_ok_and(|expr| may_break(expr, budget)) {
-                (budget.verdict, budget.why) = (BudgetVerdict::Unknown, self.describe());
-            }
+        let hidden = Vec::from_iter(hidden.iter().filter(|it| it.affects(&expr)));
+        let added_ms: f64 = hidden.iter().map(|it| millis(it.span)).sum();
+        // A time may also be shorter: hidden operations make `time_to_impact` earlier.
+        let holds_anyway = |high: f64| expr.holds(0.0) && expr.holds(high + added_ms);
+        let has_room = expr.metric.unit == Unit::Millis
+            && hidden.iter().all(|it| !it.is_open)
+            && budget.actual.high().is_some_and(holds_anyway);
+        if let Some(last) = hidden.last().filter(|_| !has_room) {
+            (budget.verdict, budget.why) = (BudgetVerdict::Unknown, last.describe());
         }
     }
 }

@@ -14,7 +14,7 @@ use firedrill_core::{
 };
 
 use super::{
-    baseline::{Hidden, excuse_strict_limits},
+    baseline::{Hidden, doubt_lax_limits, excuse_strict_limits},
     budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
     cross_check::Answers,
     host::{Overload, exceeded, excuse_lag},
@@ -201,7 +201,7 @@ fn judge_budgets(
     }
     excuse_lag(measured, load, &mut budgets);
     excuse_strict_limits(measured, recovery, &mut budgets);
-    hidden.iter().for_each(|it| it.doubt(&mut budgets));
+    doubt_lax_limits(hidden, &mut budgets);
     // A moment of overload is named as the cause only if it may have broken a budget or raised a baseline.
     let mut overload =
         overload.filter(|it| it.excuse(measured, recovery, &mut budgets) || it.is_sustained() || !hidden.is_empty());

@@ -261,9 +261,9 @@ fn busy_host_in_the_steady_phase_does_not_hide_a_backlog() {
     let analysis = after_busy_steady_phase(&script, "deliver.drained < 1s", 0, |events| {
         for delivery in each(events, delivered_mut) {
             let delay_ms = match delivery.at.0 / 1_000_000 {
-                2000..3000 => 150,
-                5000..12_000 => 100,
-                _ => 0,
+                2000..3000 => 200,
+                5000..12_000 => 180,
+                _ => 100,
             };
             delivery.at = delivery.at.plus(Duration::from_millis(delay_ms));
         }
@@ -383,16 +383,48 @@ fn no_disturbance_of_the_steady_phase_lets_a_slowdown_pass() {
     }
 }
 
+/// The second run has one slow node of three.
 #[test]
 fn host_that_stays_busy_hides_no_lasting_slowdown() {
-    let verdicts = [80, 120].map(|latency_ms| {
-        let analysis = on_host(&with_derived_limits(), "send.downtime < 1s", &busy(1.8), |events| {
+    let verdicts = [80, 150].map(|latency_ms| {
+        let analysis = on_host(&with_derived_limits(), "send.downtime < 1s", &starved(), |events| {
             slow_down(events, 0..16_000, 80);
-            slow_down(events, 5000..8000, latency_ms);
+            (5000..8000)
+                .step_by(30)
+                .for_each(|at| slow_down(events, at..at + 10, latency_ms));
         });
         analysis.budgets[0].verdict
     });
     assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+}
+
+/// Each case has the latency in the steady phase, and the slow times around errors from 6 s to 6.7 s.
+#[test]
+fn raised_limit_hides_no_part_of_an_outage() {
+    for (budget, steady_ms, slow, latency_ms) in [
+        ("send.downtime < 1s", 80, 5760..6940, 150),
+        ("send.time_to_impact > 500ms", 80, 5000..6000, 150),
+        ("send.downtime < 1s", 10, 5000..6000, 28),
+    ] {
+        let verdicts = [0..0, slow].map(|slow| {
+            let analysis = after_busy_steady_phase(&with_derived_limits(), budget, 0, |events| {
+                slow_down(events, 0..3900, steady_ms);
+                slow_down(events, slow, latency_ms);
+                refuse(events, 6000..6700, 1);
+            });
+            analysis.budgets[0].verdict
+        });
+        assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown], "{budget}");
+    }
+}
+
+#[test]
+fn queue_that_outlasts_the_steady_phase_is_not_blamed_on_the_fault() {
+    let verdict = downtime_verdict(|events| {
+        stall(events, 3500..3900);
+        work_off_queue(events, 3500);
+    });
+    assert_eq!(verdict, BudgetVerdict::Unknown);
 }
 
 #[test]

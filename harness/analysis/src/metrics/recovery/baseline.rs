@@ -27,6 +27,8 @@ use crate::{
 const SUCCESS_MIN: f64 = 0.999;
 /// An operation whose lag exceeds the usual lag by more than this does not count for the p99. This much would raise a fast service's latency limit by half.
 pub(super) const STEADY_LAG_MAX: Duration = Duration::from_millis(10);
+/// A limit is in doubt if a disturbance may have raised it by more than this factor. Chance alone changes a p99 by more.
+const RAISED_MAX: f64 = 1.1;
 
 /// The limits within which a window of operations counts as normal.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -61,7 +63,7 @@ pub(crate) struct SteadySamples {
     latencies: Quantiles,
     /// The latencies of the successes that a stall may have delayed, less that stall.
     stalled: Quantiles,
-    /// The latencies of all successes, less the most that any disturbance can have added.
+    /// The latencies of the successes, less the most that any disturbance can have added.
     calm: Quantiles,
     disturbances: Disturbances,
     /// The number of failures that a disturbance or the first fault may have caused.
@@ -87,15 +89,13 @@ struct Unfinished {
     age: Duration,
     /// The part of its latency that was before the first fault.
     until_fault: Duration,
+    /// The same, less the most that any disturbance can have added.
+    calm: Duration,
     latency: Duration,
     ok: bool,
+    is_stalled: bool,
     /// Whether a disturbance or the first fault may have decided its outcome.
     is_doubtful: bool,
-}
-
-/// Returns the latency limit for the lower value `calm`, if `limit` is more than half as high again.
-fn calm_limit(calm: Option<(Duration, Duration)>, limit: Duration) -> Option<Duration> {
-    calm.map(|(low, _)| p99_max(low)).filter(|it| limit > it.mul_f64(1.5))
 }
 
 impl SteadySamples {
@@ -146,15 +146,14 @@ impl SteadySamples {
             .done
             .min(first_fault.unwrap_or(sample.done))
             .since(sample.intended);
-        if sample.ok {
-            self.calm.add(until_fault.saturating_sub(delay));
-        }
+        let calm = until_fault.saturating_sub(delay);
         let is_doubtful = delay > STEADY_LAG_MAX || until_fault < sample.latency();
         if sample.done > end {
             let age = end.since(sample.intended).saturating_sub(stall);
             self.unfinished.push(Unfinished {
-                // A queue that outlasts the phase would make its operations look overdue.
-                age: if is_stalled && sample.ok { Duration::ZERO } else { age },
+                age,
+                calm,
+                is_stalled,
                 until_fault: until_fault.saturating_sub(stall),
                 latency: without_stall,
                 ok: sample.ok,
@@ -163,6 +162,9 @@ impl SteadySamples {
         } else if !(is_stalled && sample.is_timeout) {
             self.operations += 1;
             self.successes += usize::from(sample.ok);
+            if sample.ok {
+                self.calm.add(calm);
+            }
             match (sample.ok, is_stalled) {
                 (true, false) => {
                     self.latencies.add(sample.latency());
@@ -190,15 +192,19 @@ impl SteadySamples {
         let finished = self.latencies.percentile(99).map(|(p99, _)| p99);
         // One that was overdue when the phase ended was slow or lost for a reason in that phase.
         for operation in self.unfinished.iter().filter(|it| Some(it.age) > finished) {
+            if operation.ok || operation.is_doubtful {
+                whole.add(operation.latency);
+            }
+            // A queue that outlasts the phase makes its operations look overdue.
+            if operation.ok && operation.is_stalled {
+                continue;
+            }
             self.operations += 1;
             self.successes += usize::from(operation.ok);
             self.doubtful_failures += usize::from(!operation.ok && operation.is_doubtful);
             if operation.ok {
                 self.latencies.add(operation.until_fault);
-            }
-            if operation.ok || operation.is_doubtful {
-                let is_slow = Some(operation.age) > finished.map(p99_max);
-                whole.add(if is_slow { operation.latency } else { operation.age });
+                self.calm.add(operation.calm);
             }
         }
         Some((self.latencies.percentile(99)?.0, whole.percentile(99)?.0))
@@ -219,17 +225,27 @@ impl SteadySamples {
             .filter_map(|it| self::configured(history, system, it, group).0)
             .reduce(f64::min);
         let required_success = configured.0.or(inherited);
+        let [calm_p99, calm_highest] = [99, 100].map(|percent| self.calm.percentile(percent).unwrap_or_default().1);
+        let calm_backlog_limit = calm_highest.mul_f64(RAISED_MAX) + 2 * STEADY_LAG_MAX;
         let mut doubts = Doubts {
             stalled_until: self.stalled_until,
-            calm_backlog_limit: calm_limit(self.calm.percentile(100), self.highest).filter(|_| class == Class::Deliver),
+            // A queue that outlasts the phase is not the first fault's doing.
+            too_strict_by: if self.is_queueing {
+                self.disturbances.queue()
+            } else {
+                Duration::ZERO
+            },
+            calm_backlog_limit: Some(calm_backlog_limit).filter(|it| class == Class::Deliver && self.highest > *it),
             allows_errors: required_success.is_none()
                 && success < SUCCESS_MIN
                 && self.doubtful_failures * 3 > self.operations - self.successes,
             ..Doubts::NONE
         };
         if configured.1.is_none() {
-            doubts.too_strict_by = p99_max(highest_p99).saturating_sub(p99_max(p99));
-            doubts.calm_limit = calm_limit(self.calm.percentile(99), p99_max(p99));
+            doubts.too_strict_by = p99_max(highest_p99)
+                .saturating_sub(p99_max(p99))
+                .max(doubts.too_strict_by);
+            doubts.calm_limit = Some(p99_max(calm_p99)).filter(|it| p99_max(p99) > it.mul_f64(RAISED_MAX));
         }
         Some(Baseline {
             success_min: required_success.unwrap_or_else(|| success.min(SUCCESS_MIN)),

@@ -9,22 +9,26 @@ use firedrill_core::{base::Nanos, history::HostSample};
 
 use super::{
     baseline::{Baseline, STEADY_LAG_MAX},
-    outage::{BLIP_MAX, WINDOW},
+    outage::WINDOW,
     sample::StoredSample,
 };
 use crate::window::host::delay_during;
 
 /// A server is assumed to be idle for at least this share of the time, in which it works off a queue.
 const IDLE_MIN: f64 = 0.05;
+/// On a host that stays busy, this share of the operations may be slower than the steady p99, and this many more in a burst.
+const SLOWER_SHARE_MAX: f64 = 0.1;
+const SLOWER_BURST_MAX: f64 = 10.0;
 
 /// What the steady phase leaves open about a baseline.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Doubts {
     /// Up to this time, a stall of the harness kept operations out of the p99.
     pub(crate) stalled_until: Nanos,
-    /// By how much the derived latency limit may be too low, because slow operations were left out or cut short.
+    /// By how much the latency limit may be too low, because slow operations were left out or cut short. A required
+    /// limit is too low for a queue that a stall left at the end of the phase.
     pub(crate) too_strict_by: Duration,
-    /// The lowest that the derived latency limit might be without the disturbances, if that is much lower.
+    /// The lowest that the derived latency limit might be without the disturbances, if that is lower.
     pub(crate) calm_limit: Option<Duration>,
     /// The same for the longest latency, which decides what counts as a backlog.
     pub(crate) calm_backlog_limit: Option<Duration>,
@@ -55,6 +59,11 @@ pub(super) struct Disturbances {
 }
 
 impl Disturbances {
+    /// Returns the queue's delay at the time of the latest sample.
+    pub(super) const fn queue(&self) -> Duration {
+        self.queue
+    }
+
     /// Takes the next sample in the order of `intended`, and the part of its lag that is a stall. Returns the most that the
     /// disturbances can have added to its latency.
     pub(super) fn delay_of(&mut self, sample: &StoredSample, stall: Duration, host: &[HostSample]) -> Duration {
@@ -90,8 +99,8 @@ pub(crate) struct Suspects {
 #[derive(Clone, Default)]
 pub(super) struct SuspectFinder {
     pub(super) found: Vec<Suspects>,
-    /// Since when every operation has been slower than the steady phase's p99 and than the calm limit.
-    slower_since: Option<Nanos>,
+    /// By how many the recent operations that were slower than the steady p99 and the calm limit exceed their usual share.
+    slower_excess: f64,
 }
 
 impl SuspectFinder {
@@ -104,10 +113,10 @@ impl SuspectFinder {
         let latency = sample.latency().saturating_sub(sample.lag);
         let exceeds = |limit: Duration| latency > limit && latency > limit + delay_during(host, now..sample.done);
         if let Some(limit) = doubts.calm_limit {
-            // A host that stays busy explains single slow operations, but not that all are slower than before.
-            let is_slower = latency > limit.max(baseline.p99);
-            self.slower_since = is_slower.then(|| self.slower_since.unwrap_or(now));
-            let is_lasting = self.slower_since.is_some_and(|since| now.since(since) >= BLIP_MAX);
+            // A host that stays busy explains some slow operations, but not that many are slower than before.
+            let excess = self.slower_excess + f64::from(latency > limit.max(baseline.p99)) - SLOWER_SHARE_MAX;
+            self.slower_excess = excess.clamp(0.0, 2.0 * SLOWER_BURST_MAX);
+            let is_lasting = self.slower_excess > SLOWER_BURST_MAX && latency > limit;
             self.note(
                 (is_lasting || exceeds(limit)) && sample.latency() <= baseline.p99_max,
                 false,
