@@ -182,7 +182,7 @@ fn with_derived_limits() -> Script {
 }
 
 /// Makes the operations that are scheduled `during` these milliseconds take `latency_ms`.
-fn slow_down(events: &mut Vec<Event>, during: Range<u64>, latency_ms: u64) {
+fn slow_down(events: &mut [Event], during: Range<u64>, latency_ms: u64) {
     let during = Nanos::from_millis(during.start)..Nanos::from_millis(during.end);
     for op in each(events, op_mut).filter(|it| during.contains(&it.intended)) {
         op.done = op.sent.plus(Duration::from_millis(latency_ms));
@@ -299,7 +299,7 @@ fn latency_that_the_steady_phase_cannot_show_fails_no_budget() {
 }
 
 /// Stalls the harness `during` these milliseconds.
-fn stall(events: &mut Vec<Event>, during: Range<u64>) {
+fn stall(events: &mut [Event], during: Range<u64>) {
     let during = Nanos::from_millis(during.start)..Nanos::from_millis(during.end);
     for op in each(events, op_mut).filter(|it| during.contains(&it.intended)) {
         (op.sent, op.done) = (during.end, during.end.plus(op.done.since(op.sent)));
@@ -327,7 +327,7 @@ fn downtime_verdict(edit: impl FnOnce(&mut Vec<Event>)) -> BudgetVerdict {
 }
 
 /// Makes every `step`th operation fail that is scheduled `during` these milliseconds.
-fn refuse(events: &mut Vec<Event>, during: Range<u64>, step: usize) {
+fn refuse(events: &mut [Event], during: Range<u64>, step: usize) {
     let during = Nanos::from_millis(during.start)..Nanos::from_millis(during.end);
     for op in each(events, op_mut)
         .filter(|it| during.contains(&it.intended))
@@ -338,7 +338,7 @@ fn refuse(events: &mut Vec<Event>, during: Range<u64>, step: usize) {
 }
 
 /// A server that is 90 % busy works off the queue of a pause of 400 ms that began at `from_ms`.
-fn work_off_queue(events: &mut Vec<Event>, from_ms: u64) {
+fn work_off_queue(events: &mut [Event], from_ms: u64) {
     let (from, empty) = (Nanos::from_millis(from_ms), Nanos::from_millis(from_ms + 4000));
     for op in each(events, op_mut).filter(|it| (from..empty).contains(&it.intended)) {
         op.done = op.done.max(op.intended.plus(empty.since(op.intended) / 10));
@@ -437,12 +437,12 @@ fn errors_after_a_stall_in_the_steady_phase_hide_no_later_errors() {
     assert_eq!(verdict, BudgetVerdict::Unknown);
 }
 
-/// The service pauses for 100 ms in every 1.5 s, and the fault does no harm.
+/// The service pauses for 100 ms in every 1.5 s until 13 s, and the fault does no harm.
 #[test]
 fn stalls_that_meet_the_pauses_of_a_service_fail_no_budget() {
-    let verdicts = [0, 25].map(|stall_ms| {
-        downtime_verdict(|events| {
-            for at in (1500..16_000).step_by(1500) {
+    let [calm, stalled] = [0, 25].map(|stall_ms| {
+        on_host(&with_derived_limits(), "send.downtime < 200ms", &busy(0.0), |events| {
+            for at in (1500..13_000).step_by(1500) {
                 slow_down(events, at..at + 100, 100);
             }
             for at in [1500, 3000] {
@@ -450,7 +450,8 @@ fn stalls_that_meet_the_pauses_of_a_service_fail_no_budget() {
             }
         })
     });
-    assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+    assert_eq!(calm.budgets[0].verdict, BudgetVerdict::Pass);
+    assert_reason(&stalled, "the normal latency is unknown");
 }
 
 /// The service works off a queue from 1.6 s to 3.6 s.
