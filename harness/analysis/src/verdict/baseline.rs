@@ -46,7 +46,7 @@ impl Hidden {
             };
             for (class, group, suspects) in found.suspects.iter().filter(|(.., it)| it.during.end >= first_fault) {
                 let during = &suspects.during;
-                let mut outages = found.outages.get(class).into_iter().flatten();
+                let mut outages = found.downtime.get(class).into_iter().flatten();
                 let is_around = |it: &&Outage| {
                     it.from <= during.start.plus(BLIP_MAX) && during.end <= it.end(load_end).plus(BLIP_MAX)
                 };
@@ -73,7 +73,7 @@ impl Hidden {
         hidden
     }
 
-    fn describe(&self) -> String {
+    pub(super) fn describe(&self) -> String {
         format!(
             "a busy host, a stall or the first fault may have raised the baseline of {} on {}, which would hide slow or \
              failed operations up to {:.1} s",

@@ -115,13 +115,21 @@ pub(super) fn decide(
         has_skipped_fault: history.faults.iter().any(|it| it.outcome == FaultOutcome::Skipped),
     };
     let ranked = rank(reasons, circumstances);
+    // Even if no budget depends on it, the recovery times may be too short.
+    let lax_baseline = hidden.last().map(Hidden::describe);
+    let lax_baseline = lax_baseline.filter(|text| !ranked.reasons.iter().any(|it| it.contains(text)));
 
     let judged = RunResult {
         rows: recovery.values().flat_map(|it| it.rows.clone()).collect(),
         reasons: ranked.reasons,
         host_was_slow,
         consequences: ranked.consequences.into_iter().map(|it| it.text).collect(),
-        warnings: ranked.harmless_overload.into_iter().chain(lag).collect(),
+        warnings: ranked
+            .harmless_overload
+            .into_iter()
+            .chain(lag)
+            .chain(lax_baseline)
+            .collect(),
         operations,
         findings,
         budgets,

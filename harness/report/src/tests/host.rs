@@ -228,6 +228,8 @@ fn busy_host_in_the_steady_phase_does_not_hide_a_slowdown() {
             let case = format!("{budget}, {busy_from_ms}, {slow_until_ms}: {:?}", analysis.reasons);
             assert_eq!(analysis.exit(), expected, "{case}");
             assert_eq!(analysis.blames_host, expected != Exit::Pass, "{case}");
+            let is_warned = analysis.warnings.iter().any(|it| it.contains("raised the baseline"));
+            assert_eq!(is_warned, budget == "send.downtime < 5s", "{case}");
         }
     }
 }
