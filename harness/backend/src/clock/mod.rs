@@ -14,6 +14,7 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::{Mutex, OnceLock},
+    time::{Duration, Instant},
 };
 
 use firedrill_core::base::lock;
@@ -24,8 +25,8 @@ use crate::{BackendError, NodeSpec};
 
 /// File name of the library in the clocks' directory.
 const LIBRARY: &str = "libfaketime.so";
-/// How many calls of [`WallClocks::was_read`] a worker's later process has for its first read of the clock.
-const LATE_CHECKS_MAX: u32 = 20;
+/// How long a worker's later process has for its first read of the clock.
+const LATE_READ_MAX: Duration = Duration::from_secs(1);
 
 /// The wall clocks of a backend's nodes.
 pub trait WallClocks: Send + Sync {
@@ -97,13 +98,15 @@ pub struct ClockWatch {
     was_confirmed: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Server {
     /// The first version of the offset file that counts as evidence.
     first_version: u32,
     has_read: bool,
-    /// How many calls have looked for that evidence.
-    checks: u32,
+    /// The program that it ran when that version was written, if the library had started in it.
+    program: Option<Vec<u8>>,
+    /// When it was first seen with a socket.
+    seen: Instant,
 }
 
 impl WallClocks for FakeTime {
@@ -147,10 +150,28 @@ impl WallClocks for FakeTime {
             return Ok(true);
         }
         watch.servers.retain(|pid, _| pids.contains(pid));
+        let version_read = |pid| {
+            let version = readers::version_read(pid, &self.library());
+            version.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))
+        };
+        // The library also reads the file when a program starts, so only a version that is written after that counts.
+        let start_watching = |pid, seen| {
+            let program = readers::program_of(pid);
+            let has_started = version_read(pid)?.is_some();
+            Ok::<_, BackendError>(Server {
+                first_version: self.with(node, |clock| clock.write().map(|()| clock.version))?,
+                has_read: false,
+                program: program.filter(|_| has_started),
+                seen,
+            })
+        };
         for (pid, server) in watch.servers.iter_mut().filter(|(_, it)| !it.has_read) {
-            let version = readers::version_read(*pid, &self.library());
-            let version = version.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))?;
-            (server.has_read, server.checks) = (version >= Some(server.first_version), server.checks + 1);
+            let version = version_read(*pid)?;
+            if server.program.is_some() && server.program == readers::program_of(*pid) {
+                server.has_read = version >= Some(server.first_version);
+            } else {
+                *server = start_watching(*pid, server.seen)?;
+            }
         }
         let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
         let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
@@ -159,22 +180,20 @@ impl WallClocks for FakeTime {
         let is_confirmed = if !ports.is_empty() {
             servers.any(|it| it.has_read)
         } else if watch.was_confirmed {
-            servers.all(|it| it.has_read || it.checks < LATE_CHECKS_MAX)
+            servers.all(|it| it.has_read || it.seen.elapsed() < LATE_READ_MAX)
         } else {
             // A process that has only just started is not awaited, or a script's short commands would never let this end.
             let all_have_read = servers.all(|it| it.has_read) && !new.iter().any(|pid| earlier.contains(pid));
             all_have_read && readers::oldest(pids).is_some_and(|pid| watch.servers.contains_key(&pid))
         };
         watch.was_confirmed |= is_confirmed;
-        if !new.is_empty() {
-            // The library also reads the file when a program starts, so only a later version counts.
-            let first_version = self.with(node, |clock| clock.write().map(|()| clock.version))?;
-            let server = Server {
-                first_version,
-                has_read: false,
-                checks: 0,
-            };
-            watch.servers.extend(new.into_iter().map(|pid| (pid, server)));
+        for pid in new {
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "these are processes of the host, which no simulation has"
+            )]
+            let now = Instant::now();
+            watch.servers.insert(pid, start_watching(pid, now)?);
         }
         Ok(is_confirmed)
     }

@@ -3,7 +3,7 @@
 //! libfaketime keeps the text of that file in its static data. The text ends in a version number, written as decimal
 //! places far below a nanosecond. File access events would be simpler, but without root they do not name the process.
 
-use std::{collections::BTreeSet, io, os::unix::fs::FileExt as _, path::Path};
+use std::{collections::BTreeSet, fs, io, os::unix::fs::FileExt as _, path::Path};
 
 use procfs::{
     ProcError,
@@ -45,6 +45,11 @@ pub(super) fn oldest(pids: &[u32]) -> Option<u32> {
     // A parent and its child can start within one tick of the clock.
     let first = stats.min_by_key(|it| (it.starttime, pids.contains(&it.ppid.cast_unsigned())))?;
     Some(first.pid.cast_unsigned())
+}
+
+/// Returns a value that changes when process `pid` executes another program: its auxiliary vector, which has random addresses.
+pub(super) fn program_of(pid: u32) -> Option<Vec<u8>> {
+    fs::read(format!("/proc/{pid}/auxv")).ok()
 }
 
 /// Returns the newest version in the memory of `library` in process `pid`, or `None` if there is none or it has exited.

@@ -273,6 +273,8 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
     let later_socket = "end=$((EPOCHSECONDS + 1800))
         (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.6; exec 4<>/dev/udp/127.0.0.1/9; exec sleep 100) &
         exec 3<>/dev/udp/127.0.0.1/9";
+    // The library reads the offset when this child starts its last program, which itself never reads the clock.
+    let late_exec = later_socket.replace("exec sleep 100", "exec sh -c 'sleep 0.4; exec sleep 100'");
     // Without a socket, the shell could be a wrapper around the real worker.
     for (connect, code, reason) in [
         ("exec 3<>/dev/udp/127.0.0.1/9", 0, None),
@@ -286,10 +288,12 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
         ),
         (late_socket, 5, Some("did not read its wall clock")),
         (later_socket, 5, Some("did not read its wall clock")),
+        (&late_exec, 5, Some("did not read its wall clock")),
     ] {
         let skew = json!({ "target": "worker.n1", "offset": "1h" });
         let steps = json!([{ "at": "0s", "clock_skew": skew, "heal_after": "3s" }]);
         let scenario = with_clock_reader(connect, steps);
+        println!("the worker begins with: {connect}");
         assert_output(&run(&Bench::new(), &scenario), code, reason.as_slice());
     }
 }
