@@ -26,7 +26,8 @@ pub(crate) fn second_dip(
     recovered: Nanos,
     end: Nanos,
 ) -> Measurement {
-    let first = samples.partition_point(|s| s.intended < recovered);
+    // The outage's last bad operation may have been due at the same time as the good one that ended it.
+    let first = samples.partition_point(|s| s.intended <= recovered);
     let samples = &samples[first..];
     let mut worst: Option<(f64, f64, f64)> = None;
     let (mut until, mut bad, mut late) = (0, 0_usize, 0_usize);
@@ -118,6 +119,15 @@ mod tests {
         let twice = generate(20_000, |ms| ms < 5000 || ((9000..10_000).contains(&ms) && ms % 40 == 0));
         let seen = dip(&twice, 5000, 20_000).value().expect("a value");
         assert!((seen - 0.25).abs() < 0.011, "{seen}");
+    }
+
+    #[test]
+    fn failure_at_the_instant_of_recovery_belongs_to_the_outage() {
+        let mut samples = generate(20_000, |ms| ms <= 5000);
+        // A probe that is due at the same time as the last failed operation ends the outage.
+        samples.insert(251, sample(5000, 1, true));
+        assert_eq!(dip(&samples, 5000, 20_000), Measurement::count(0.0));
+        assert_eq!(dip(&samples, 4999, 20_000).value(), Some(0.0099));
     }
 
     #[test]
