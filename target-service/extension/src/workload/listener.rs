@@ -40,7 +40,7 @@ const RESYNC: &str = "RESYNC";
 
 type AckFuture = Pin<Box<dyn Future<Output = AttemptResult<u64>> + Send>>;
 
-fn needs_new_session(failure: &CallFailure) -> bool {
+pub(super) fn needs_new_session(failure: &CallFailure) -> bool {
     [SESSION_ENDED, NO_SUCH_SESSION].contains(&failure.reason.as_str())
 }
 

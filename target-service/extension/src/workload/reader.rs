@@ -113,12 +113,10 @@ pub(super) async fn read(chat: &ChatState, watch: &Watch, intended: Nanos) {
     };
     let after = watch.after.load(Ordering::Relaxed);
     let began = engine.clock.now();
-    let call = || {
-        let caller = Actor::at_first_device(chat, watch.reader).caller(chat);
-        let stale = chat.plan.stale_reader.as_ref().filter(|_| watch.stale);
-        let reader = stale.unwrap_or(&chat.plan.reader);
-        reader.history(caller, watch.conversation, after, watch.timeout)
-    };
+    let stale = chat.plan.stale_reader.as_ref().filter(|_| watch.stale);
+    let reader = stale.unwrap_or(&chat.plan.reader);
+    let history = |caller| reader.history(caller, watch.conversation, after, watch.timeout);
+    let call = || Actor::at_first_device(chat, watch.reader).probe(chat, history);
     // The engine has recorded the outcome.
     let Ok(page) = engine.perform(&intent, &policy, call).await else {
         return;

@@ -67,16 +67,22 @@ impl Generator for Sender {
             let sessions = population.sessions_of(recipient).chain(population.sessions_of(sender));
             chat.plan.traffic.deliveries().register(intent.id, intended, sessions);
             let timeout = policy.timeout;
-            let call = || {
-                // Read the session for each attempt, because a new login changes it.
+            let send = |sender| {
                 let message = OutgoingMessage {
-                    sender: actor.caller(&chat),
+                    sender,
                     recipient: other,
                     group: 0,
                     client_id,
                     body: body.clone(),
                 };
-                async move { retry_if_session_ended(client.send(&message, timeout).await) }
+                async move { client.send(&message, timeout).await }
+            };
+            let call = || async {
+                match intent.probe {
+                    true => actor.probe(&chat, send).await,
+                    // Read the session for each attempt, because a new login changes it.
+                    false => retry_if_session_ended(send(actor.caller(&chat)).await),
+                }
             };
             if engine.perform(&intent, &policy, call).await.is_ok() {
                 chat.plan

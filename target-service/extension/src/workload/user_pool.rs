@@ -6,6 +6,7 @@ use firedrill_core::{
 };
 use firedrill_proto::chat::v1::Caller;
 use firedrill_workload::{
+    client::AttemptResult,
     engine::{AttemptPolicy, Intent},
     messaging::session_number,
 };
@@ -15,6 +16,7 @@ use super::{
     ChatState, class,
     client::ChatClient,
     generator::{below, policy},
+    listener::needs_new_session,
 };
 use crate::history::{Answer, QueryResult};
 
@@ -153,6 +155,21 @@ impl Actor {
             user: self.user(chat),
             device: device.device,
             session: device.session(),
+        }
+    }
+
+    /// Makes a probe's call, and makes it again if the device's own login replaced the session in the meantime. That
+    /// refusal is not a failure of the service, and the engine never retries a probe.
+    pub(super) async fn probe<T, F>(self, chat: &ChatState, call: impl Fn(Caller) -> F) -> AttemptResult<T>
+    where
+        F: Future<Output = AttemptResult<T>>,
+    {
+        let caller = self.caller(chat);
+        let first = call(caller).await;
+        let current = self.caller(chat);
+        match &first.result {
+            Err(failure) if needs_new_session(failure) && current != caller => call(current).await,
+            _ => first,
         }
     }
 

@@ -83,6 +83,22 @@ async fn open_during_restart_succeeds_after_login() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn probe_survives_its_own_devices_login() {
+    let (mut workload, recorder, service) = setup(Behaviour::with(|it| it.slow_ms = 150), [load()]).await;
+    start(&mut workload).await;
+    let control = workload.control();
+    service.clock.sleep(Duration::from_secs(1)).await;
+    control.restart(1.0, service.clock).await.expect("all devices restart");
+    service.clock.sleep(Duration::from_secs(2)).await;
+    assert!(finish(&mut workload).await, "it drains");
+    let mut failed = ops(&recorder, Class::Send);
+    failed.retain(|op| op.outcome != Outcome::Ok);
+    assert!(failed.len() > 5, "too few sends were under way at the restart");
+    assert!(failed.iter().all(|op| !op.probe), "{failed:?}");
+    assert_passes(&recorder, &[]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn restart_reaches_devices_in_reconnect_backoff() {
     let behaviour = Behaviour::with(|it| it.dead = Some((3000, 9000)));
     let (mut workload, recorder, service) = setup(behaviour, vec![load()]).await;
