@@ -50,7 +50,8 @@ steps:
   # The service has recovered by now, with or without a ramp, so any dip that follows is a second one.
   - { at: 50s, restart_clients: { share: 1 } }
   - { at: 66s, load: { factor: 1.3 }, heal_after: 4s }
-settle: { stable_for: 2s, timeout: 20s }
+# Near the end of the ramp, so few users are waiting that their sends can be over a second apart. Such a pause is not yet a recovery.
+settle: { stable_for: 4s, timeout: 20s }
 drain_timeout: 15s
 validity: { lag_p99: 5ms }
 expect:
