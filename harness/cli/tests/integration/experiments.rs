@@ -337,26 +337,6 @@ pub(super) fn resume_keeps_a_crash_at_the_start() {
     }
 }
 
-pub(super) fn search_does_not_repeat_a_control_whose_node_crashes_or_hangs_at_its_start() {
-    for script in ["exit 3", "exec sleep 60"] {
-        let bench = Bench::new();
-        let node = format!("command: [sh, -c, {script}], ready: {{ tcp: client }}, start_timeout: 1s");
-        let system = format!("system: {{ kind: command, nodes: 1, {node}, client: http }}");
-        let load = "load: [{ request: {}, rate: 20/s }]";
-        bench.write(
-            "x.yaml",
-            format!("version: 2\nname: x\ndescription: X.\n{system}\n{load}"),
-        );
-        assert_output(
-            &bench.output(&["explore", "--system=x.yaml"]),
-            5,
-            &["even without faults"],
-        );
-        let journal = bench.read("runs/explore-1/batch.jsonl");
-        assert_eq!(journal.matches("\"started\"").count(), 1, "{journal}");
-    }
-}
-
 pub(super) fn search_of_a_scenario_keeps_what_the_file_of_its_system_demands() {
     let bench = bench();
     let steps = "steps: [{ at: 1s, kill: all, heal_after: 1s }]";

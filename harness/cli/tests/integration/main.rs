@@ -66,7 +66,6 @@ fn untimed_tests() -> Vec<UntimedTest> {
         search_of_a_scenario_keeps_the_loss_budget_of_a_preset_file,
         shed_load_does_not_excuse_a_loss,
         resumed_search_keeps_a_violation_in_a_schedule_that_it_no_longer_draws,
-        search_does_not_repeat_a_control_whose_node_crashes_or_hangs_at_its_start,
         merge_passes_only_with_every_shard,
         matrix_passes_only_with_every_shard,
         negative_control_must_fail_in_the_expected_way,

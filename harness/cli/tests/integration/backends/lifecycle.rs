@@ -11,6 +11,7 @@ use nix::sys::signal::{SigSet, Signal};
 use serde_json::{Value, json};
 
 use super::cli::{Run, Scenario, pause};
+use crate::common::{Bench, assert_output};
 
 /// Runs an echo server that ignores SIGTERM. On SIGINT it fails requests for one second and exits.
 /// After a crash it never listens again. Prints monotonic nanoseconds when it starts and stops serving.
@@ -73,5 +74,26 @@ pub(super) fn timeouts_are_inconclusive_and_name_the_setting(backend: &str) {
     for (setting, value, step) in [("start_timeout", "2s", kill), ("stop_timeout", "300ms", restart)] {
         let scenario = scenario(step).system(json!({ setting: value }));
         Run::expect(&scenario.to_string(), backend, 5, &[&format!("raise `{setting}`")]);
+    }
+}
+
+/// Needs the whole host, because a timeout on an overloaded one may be repeated.
+pub(super) fn search_does_not_repeat_a_control_whose_node_crashes_or_hangs_at_its_start() {
+    for script in ["exit 3", "exec sleep 60"] {
+        let bench = Bench::new();
+        let node = format!("command: [sh, -c, {script}], ready: {{ tcp: client }}, start_timeout: 1s");
+        let system = format!("system: {{ kind: command, nodes: 1, {node}, client: http }}");
+        let load = "load: [{ request: {}, rate: 20/s }]";
+        bench.write(
+            "x.yaml",
+            format!("version: 2\nname: x\ndescription: X.\n{system}\n{load}"),
+        );
+        assert_output(
+            &bench.output(&["explore", "--system=x.yaml"]),
+            5,
+            &["even without faults"],
+        );
+        let journal = bench.read("runs/explore-1/batch.jsonl");
+        assert_eq!(journal.matches("\"started\"").count(), 1, "{journal}");
     }
 }

@@ -100,6 +100,7 @@ pub(crate) fn tests() -> Vec<Test> {
         add!([], server_faults: clock_faults_are_refused_in_containers);
     }
     add!([WholeHost], drills: kill_leader_example_passes);
+    add!([WholeHost], lifecycle: search_does_not_repeat_a_control_whose_node_crashes_or_hangs_at_its_start);
     add!([Processor], telemetry:
         run_joins_the_callers_trace_and_export_repeats_its_spans,
         traces_of_encrypted_messages_hold_no_plaintext);
