@@ -103,7 +103,8 @@ portable:
       steps:
         - &backbone { at: 0s, partition: { all_nodes: true, plane: peer }, heal_after: 30s }
         - *clients
-        - *restart
+        # TCP's back-off keeps a connection between peers silent until about 55 s. The restart must follow the recovery.
+        - { at: 70s, restart_clients: { share: 1 } }
     - { needs: [system.kind=messaging], steps: [*backbone, *clients, *restart] }
     - { needs: ["load[0].send"], not_carried_over: [the cut between servers; the system has no peers], steps: [*clients, *restart] }
     - { not_carried_over: [*logins, *dip], steps: [*backbone, *clients, *storm] }
