@@ -152,7 +152,6 @@ fn injected_bugs() -> Vec<(&'static str, &'static str)> {
 }
 
 /// Parses the process's arguments and runs the subcommand. `built_in` holds the shipped scenarios.
-#[must_use]
 pub fn main(built_in: &'static Dir<'static>) -> std::process::ExitCode {
     scenarios::BUILT_IN.get_or_init(|| built_in);
     // This binary also runs the chat service's nodes, so a run needs only one executable.

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use clap::Parser as _;
 use firedrill_core::history::{FILE_NAME, Recorder, RecorderLimits, synthetic::Script};
 
 use crate::*;

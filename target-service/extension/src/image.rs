@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use firedrill::testcontainers::{
     CopyToContainer, Image,
-    core::{ContainerPort, WaitFor},
+    core::{ContainerPort, ImageSelection, WaitFor},
 };
 
 use crate::system::{CLIENT_PORT, SHARDS};
@@ -53,8 +53,8 @@ impl Image for ChatNode {
         "firedrill"
     }
 
-    fn tag(&self) -> &'static str {
-        "local"
+    fn image_selection(&self) -> ImageSelection {
+        ImageSelection::from_tag("local")
     }
 
     fn ready_conditions(&self) -> Vec<WaitFor> {

@@ -31,7 +31,7 @@ impl RecentLoad {
             Event::Op(attempt) => self.add_attempt(&history.systems[&attempt.system], attempt),
             Event::Delivered(arrival) => self.add_arrival(history, &history.systems[&arrival.system], arrival),
             Event::Phase(it) => {
-                self.steady_since = Some(it.at).filter(|_| it.phase == Phase::Steady);
+                self.steady_since = (it.phase == Phase::Steady).then_some(it.at);
                 self.steady.clear();
             }
             _ => {}

@@ -125,7 +125,7 @@ pub(super) struct Arrivals {
     /// The item, the device, a count of that pair's arrivals, the three differences, the ordinal and flags.
     pub(super) rows: Table<8>,
     /// The devices of each account, sorted: the number and the index.
-    accounts: LookupMap<u64, SmallVec<[(u32, u32); 2]>>,
+    accounts: LookupMap<u64, SmallVec<(u32, u32), 2>>,
     /// The index of each stream, by device and log.
     streams: LookupMap<(usize, u32), usize>,
 }
@@ -253,7 +253,7 @@ impl SystemView {
 
     /// Keeps the arrivals of an item as they are while its write changes from `before` to `after`.
     pub(super) fn rebase_arrivals(&mut self, item: u64, before: Option<&OperationRow>, after: &OperationRow) {
-        let mut rows = SmallVec::<[_; 4]>::new();
+        let mut rows = SmallVec::<_, 4>::new();
         self.arrivals.rows.for_id(item, |row| rows.push(row));
         for mut row in rows {
             let changes = self.base(before).into_iter().zip(self.base(Some(after)));
@@ -281,7 +281,7 @@ impl SystemView {
     /// Returns the arrivals of an item, in no particular order.
     #[inline]
     #[must_use]
-    pub fn arrivals_of(&self, item: &Item<'_>) -> SmallVec<[Arrival<'_>; 4]> {
+    pub fn arrivals_of(&self, item: &Item<'_>) -> SmallVec<Arrival<'_>, 4> {
         let base = [item.decided.0, item.answered.unwrap_or(0), item.log.id().into()];
         let mut found = SmallVec::new();
         self.arrivals
@@ -292,7 +292,7 @@ impl SystemView {
 
     /// Like [`SystemView::arrivals_of`], for an id that the run may not have written.
     #[must_use]
-    pub fn arrivals_of_id(&self, item: u64) -> SmallVec<[Arrival<'_>; 4]> {
+    pub fn arrivals_of_id(&self, item: u64) -> SmallVec<Arrival<'_>, 4> {
         let (base, mut found) = (self.base(self.operations.write(item).as_ref()), SmallVec::new());
         self.arrivals
             .rows
@@ -349,7 +349,7 @@ impl SystemView {
     /// Returns the expected deliveries of one item, sorted by user and device.
     #[inline]
     pub fn deliveries_of<'a>(&'a self, item: Item<'a>) -> impl Iterator<Item = Delivery<'a>> + Clone {
-        let mut due = SmallVec::<[(&Device, Option<Nanos>); 4]>::new();
+        let mut due = SmallVec::<(&Device, Option<Nanos>), 4>::new();
         for user in item.recipients {
             due.extend(
                 self.devices_of(*user)

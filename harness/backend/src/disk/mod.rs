@@ -57,11 +57,7 @@ mod power;
 mod serve;
 #[cfg(not(feature = "fuse"))]
 mod serve {
-    use std::{
-        io,
-        path::Path,
-        sync::{Arc, mpsc::SyncSender},
-    };
+    use std::{io, path::Path, sync::Arc};
 
     #[derive(Debug)]
     pub(super) struct BackgroundSession;
@@ -71,7 +67,6 @@ mod serve {
         _: Arc<super::DiskFaults>,
         _: &Path,
         _: String,
-        _: SyncSender<()>,
     ) -> io::Result<BackgroundSession> {
         Err(io::Error::other(
             "this build has no volatile disks; enable the `fuse` feature",

@@ -9,22 +9,17 @@ use std::{
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
-        mpsc::SyncSender,
     },
     time::{Duration, SystemTime},
 };
 
 use firedrill_core::base::lock;
 use fuser::{
-    BsdFileFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig, LockOwner,
-    OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
-    ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
+    FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig,
+    LockOwner, Mode, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty,
+    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, TimeOrNow, WriteFlags,
 };
-use nix::{
-    errno::Errno,
-    fcntl::{FallocateFlags, OFlag},
-    sys::statvfs::statvfs,
-};
+use nix::{errno::Errno, fcntl::OFlag, sys::statvfs::statvfs};
 
 use super::{
     errno::ToErrno as _,
@@ -44,9 +39,6 @@ const WRITE_MAX: u32 = 1 << 20;
 const WHOLE_DISK_HANDLE: FileHandle = FileHandle(0);
 /// Block size used for a file's block count.
 const BLOCK: u32 = 512;
-/// File type mask of a mode (`S_IFMT`). The next constant is `S_IFREG`.
-const TYPE: u32 = 0o170_000;
-const REGULAR: u32 = 0o100_000;
 
 /// The FUSE server of one disk.
 pub(super) struct Server {
@@ -55,8 +47,6 @@ pub(super) struct Server {
     /// Snapshots of the directories being read, by handle.
     listings: Mutex<BTreeMap<u64, Vec<Entry>>>,
     handles: AtomicU64,
-    /// Signalled when the file system is destroyed.
-    end: SyncSender<()>,
 }
 
 type Entry = (Ino, FileType, OsString);
@@ -67,13 +57,12 @@ pub(super) use fuser::BackgroundSession;
 /// Requests served concurrently, so that a slow fsync does not block reads.
 const THREADS: usize = 4;
 
-/// Mounts `disk` at `at` and serves it on background threads. `end` is signalled when they stop.
+/// Mounts `disk` at `at` and serves it on background threads.
 pub(super) fn spawn(
     disk: Arc<Disk>,
     faults: Arc<DiskFaults>,
     at: &std::path::Path,
     source: String,
-    end: SyncSender<()>,
 ) -> std::io::Result<BackgroundSession> {
     use fuser::MountOption;
     let mut config = fuser::Config::default();
@@ -89,18 +78,17 @@ pub(super) fn spawn(
     if nix::unistd::geteuid().is_root() {
         config.acl = fuser::SessionACL::All;
     }
-    let server = Server::new(disk, faults, end);
+    let server = Server::new(disk, faults);
     fuser::Session::new(server, at, &config)?.spawn()
 }
 
 impl Server {
-    pub(super) const fn new(disk: Arc<Disk>, faults: Arc<DiskFaults>, end: SyncSender<()>) -> Self {
+    pub(super) const fn new(disk: Arc<Disk>, faults: Arc<DiskFaults>) -> Self {
         Self {
             disk,
             faults,
             listings: Mutex::new(BTreeMap::new()),
             handles: AtomicU64::new(1),
-            end,
         }
     }
 
@@ -226,11 +214,11 @@ fn attr(disk: &Volatile, ino: Ino) -> FsResult<FileAttr> {
     })
 }
 
-fn create_attrs(request: &Request, mode: u32, umask: u32) -> CreateAttrs {
+fn create_attrs(owner: Owner, mode: Mode, umask: Mode) -> CreateAttrs {
     CreateAttrs {
-        mode: mode & !umask,
-        uid: request.uid(),
-        gid: request.gid(),
+        mode: mode.difference(umask).bits().into(),
+        uid: owner.uid,
+        gid: owner.gid,
     }
 }
 
@@ -248,11 +236,6 @@ impl Filesystem for Server {
         // Reads are background requests, of which the kernel would send only 16 at a time.
         let _ = config.set_max_background(WAITING_MAX);
         Ok(())
-    }
-
-    fn destroy(&mut self) {
-        // There may be no receiver.
-        let _ = self.end.try_send(());
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -274,34 +257,17 @@ impl Filesystem for Server {
         }
     }
 
-    fn setattr(
-        &self,
-        _: &Request,
-        ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _: Option<SystemTime>,
-        _: Option<FileHandle>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<SystemTime>,
-        _: Option<BsdFileFlags>,
-        reply: ReplyAttr,
-    ) {
+    fn setattr(&self, _: &Request, ino: INodeNo, changes: SetAttr, _: Option<FileHandle>, _: bool, reply: ReplyAttr) {
         let set = SetAttrs {
-            mode,
-            uid,
-            gid,
-            len: size,
-            atime: atime.map(time),
-            mtime: mtime.map(time),
+            mode: changes.mode.map(|mode| mode.bits().into()),
+            uid: changes.uid,
+            gid: changes.gid,
+            len: changes.size,
+            atime: changes.atime.map(time),
+            mtime: changes.mtime.map(time),
         };
         let result = self.disk.with(|disk| {
-            let len = size.unwrap_or(0);
+            let len = changes.size.unwrap_or(0);
             check_space(&self.faults, disk, ino, (len, len))?;
             disk.set(ino.0, set)?;
             attr(disk, ino.0)
@@ -321,25 +287,38 @@ impl Filesystem for Server {
 
     fn mknod(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        kind: FileType,
+        mode: Mode,
+        umask: Mode,
         _: u32,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        if mode & TYPE != REGULAR {
+        if kind != FileType::RegularFile {
             // Pipes, sockets and devices are unsupported: they have no durable state and can be created elsewhere.
             reply.error(code(Errno::EPERM));
             return;
         }
-        let create_attrs = create_attrs(request, mode, umask);
+        let create_attrs = create_attrs(owner, mode, umask);
         self.new_entry(reply, |disk| disk.make_file(parent.0, name, create_attrs));
     }
 
-    fn mkdir(&self, request: &Request, parent: INodeNo, name: &OsStr, mode: u32, umask: u32, reply: ReplyEntry) {
-        let create_attrs = create_attrs(request, mode, umask);
+    fn mkdir(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        mode: Mode,
+        umask: Mode,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        let create_attrs = create_attrs(owner, mode, umask);
         self.new_entry(reply, |disk| disk.make_dir(parent.0, name, create_attrs));
     }
 
@@ -351,8 +330,17 @@ impl Filesystem for Server {
         reply_empty(reply, self.disk.with(|disk| disk.rmdir(parent.0, name)));
     }
 
-    fn symlink(&self, request: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
-        let create_attrs = create_attrs(request, 0o777, 0);
+    fn symlink(
+        &self,
+        _: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        target: &Path,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
+        let create_attrs = create_attrs(owner, Mode::from_bits_retain(0o777), Mode::empty());
         self.new_entry(reply, |disk| {
             disk.make_symlink(parent.0, name, target.as_os_str(), create_attrs)
         });
@@ -366,6 +354,7 @@ impl Filesystem for Server {
         to_parent: INodeNo,
         to_name: &OsStr,
         flags: RenameFlags,
+        _: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let keep = flags == RenameFlags::RENAME_NOREPLACE;
@@ -381,7 +370,7 @@ impl Filesystem for Server {
         self.entry(reply, |disk| disk.link(ino.0, parent.0, name).map(|()| ino.0));
     }
 
-    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, _: bool, reply: ReplyOpen) {
         self.faults.opened(flags.0);
         let opened = self.disk.with(|disk| {
             disk.node_mut(ino.0)?.open += 1;
@@ -396,16 +385,19 @@ impl Filesystem for Server {
 
     fn create(
         &self,
-        request: &Request,
+        _: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
-        flags: i32,
+        mode: Mode,
+        umask: Mode,
+        flags: OpenFlags,
+        _: bool,
+        owner: Owner,
+        _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        self.faults.opened(flags);
-        let create_attrs = create_attrs(request, mode, umask);
+        self.faults.opened(flags.0);
+        let create_attrs = create_attrs(owner, mode, umask);
         let created = self.disk.with(|disk| {
             self.faults.allocate()?;
             let ino = disk.make_file(parent.0, name, create_attrs)?;
@@ -567,10 +559,9 @@ impl Filesystem for Server {
         _: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        flags: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let flags = FallocateFlags::from_bits_retain(mode);
         let zeros = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE;
         let keep = FallocateFlags::FALLOC_FL_KEEP_SIZE;
         if !(zeros | keep).contains(flags) {

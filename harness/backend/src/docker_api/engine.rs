@@ -7,8 +7,8 @@ use bollard::{
     errors::Error,
     models::{ContainerInspectResponse, ImageInspect, SystemInfo},
     query_parameters::{
-        InspectContainerOptions, ListContainersOptions, ListImagesOptions, ListNetworksOptions, ListVolumesOptions,
-        RemoveContainerOptions, RemoveImageOptions, RemoveVolumeOptions,
+        InspectContainerOptions, InspectImageOptions, ListContainersOptions, ListImagesOptions, ListNetworksOptions,
+        ListVolumesOptions, RemoveContainerOptions, RemoveImageOptions, RemoveVolumeOptions,
     },
 };
 use firedrill_core::base::RunClock;
@@ -115,7 +115,7 @@ async fn check(images: &[&str]) -> Result<(), Requirement> {
         return Err(why);
     }
     for image in images {
-        if docker.inspect_image(image).await.is_err() {
+        if docker.inspect_image(image, None::<InspectImageOptions>).await.is_err() {
             return Err(missing_image(image));
         }
     }
@@ -209,7 +209,7 @@ pub(crate) async fn service_container(
 
 /// Inspects an image. Returns `None` if it is not on this machine.
 pub(crate) async fn local_image(docker: &Docker, name: &str) -> Result<Option<ImageInspect>, BackendError> {
-    match docker.inspect_image(name).await {
+    match docker.inspect_image(name, None::<InspectImageOptions>).await {
         Err(Error::DockerResponseServerError { status_code: 404, .. }) => Ok(None),
         response => response.map(Some).map_err(failed(format!("inspect the image {name}"))),
     }
@@ -392,7 +392,7 @@ pub(crate) async fn restore_container(id: &str, frozen: bool, since: Option<&str
         "paused" if frozen => docker.unpause_container(id).await,
         "running" | "paused" => Ok(()),
         _ if frozen || started_since => Ok(()),
-        _ => docker.start_container(id, None).await,
+        _ => docker.start_container(id, None).await.map(drop),
     };
     match done {
         // The guard or another sweep got there first.

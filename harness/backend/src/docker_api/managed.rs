@@ -22,7 +22,7 @@ use bollard::{
 use firedrill_core::base::lock;
 use testcontainers::{
     ContainerAsync, ContainerRequest, CopyToContainer, ImageExt as _,
-    core::{WaitFor, client::docker_client_instance},
+    core::{ImageSelection, WaitFor, client::docker_client_instance},
     runners::AsyncRunner as _,
 };
 
@@ -47,8 +47,8 @@ impl testcontainers::Image for RunImage {
         &self.name
     }
 
-    fn tag(&self) -> &str {
-        &self.tag
+    fn image_selection(&self) -> ImageSelection {
+        ImageSelection::Tag(self.tag.clone())
     }
 
     fn ready_conditions(&self) -> Vec<WaitFor> {

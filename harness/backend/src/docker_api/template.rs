@@ -5,6 +5,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use async_trait::async_trait;
 use bollard::models::ImageInspect;
 use testcontainers::{
     ContainerRequest, GenericImage, Image, ImageExt as _, TestcontainersError,
@@ -29,6 +30,7 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(600);
 pub struct ContainerTemplate(Arc<dyn Source>);
 
 /// A `ContainerRequest` of any image.
+#[async_trait]
 trait Source: Send + Sync {
     fn descriptor(&self) -> String;
     fn declared_ports(&self) -> &[ContainerPort];
@@ -36,7 +38,7 @@ trait Source: Send + Sync {
     fn copy(&self, image: RunImage) -> ContainerRequest<RunImage>;
     fn conditions(&self) -> Vec<WaitFor>;
     fn before_ready(&self, state: ContainerState) -> Result<Vec<ExecCommand>, TestcontainersError>;
-    fn after_ready(&self, state: ContainerState) -> Result<Vec<ExecCommand>, TestcontainersError>;
+    async fn after_ready(&self, state: ContainerState) -> Result<Vec<ExecCommand>, TestcontainersError>;
 }
 
 /// Why the ready conditions or commands of an image failed.
@@ -133,7 +135,8 @@ impl ContainerTemplate {
             let wait = ExecCommand::new(["true"]).with_container_ready_conditions(conditions);
             container.exec(wait).await?;
         }
-        for command in self.0.after_ready(ContainerState::from_container(container).await?)? {
+let state = ContainerState::from_container(container).await?;
+for command in self.0.after_ready(state).await? {
             container.exec(command).await?;
         }
         Ok(())
@@ -155,6 +158,7 @@ async fn fetch(name: &str, platform: Option<String>) -> Result<ImageInspect, Bac
     Ok(inspected.ok_or_else(|| engine::missing_image(name))?)
 }
 
+#[async_trait]
 impl<I: Image + fmt::Debug> Source for ContainerRequest<I> {
     fn descriptor(&self) -> String {
         Self::descriptor(self)
@@ -208,8 +212,9 @@ impl<I: Image + fmt::Debug> Source for ContainerRequest<I> {
         self.image().exec_before_ready(state)
     }
 
-    fn after_ready(&self, state: ContainerState) -> Result<Vec<ExecCommand>, TestcontainersError> {
-        self.exec_after_start(state)
+    async fn after_ready(&self, state: ContainerState) -> Result<Vec<ExecCommand>, TestcontainersError> {
+        // It calls `exec_after_start`, unless the image overrides it.
+self.image().exec_after_start_async(state).await
     }
 }
 

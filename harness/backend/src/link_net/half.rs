@@ -71,7 +71,7 @@ impl Half {
     pub(super) fn select_request(&self, rule: &ReplyDrop) -> bool {
         let next = |count| (count < rule.limit).then(|| count + 1);
         self.selected
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, next)
             .is_ok()
     }
 

@@ -181,10 +181,9 @@ impl FrameReader {
     /// Waits for all words of the frame of `round`. Skips words of earlier rounds that a cut held back. Cancel-safe.
     async fn read_frame(&mut self, round: u64, words: usize) -> io::Result<()> {
         loop {
-            let complete = self.partial.len() / WORD * WORD;
-            let is_current = |word: &&[u8]| **word == round.to_be_bytes();
-            self.received += self.partial[..complete].chunks_exact(WORD).filter(is_current).count();
-            self.partial.drain(..complete);
+            let (complete, _) = self.partial.as_chunks::<WORD>();
+            self.received += complete.iter().filter(|word| **word == round.to_be_bytes()).count();
+            self.partial.drain(..complete.len() * WORD);
             if self.received >= words {
                 return Ok(());
             }

@@ -117,6 +117,7 @@ impl Feed {
         receiver
     }
 
+    #[expect(clippy::result_large_err, reason = "it returns once")]
     async fn run(mut self, events: &mpsc::Sender<LiveEvent>) -> Result<(), mpsc::error::SendError<LiveEvent>> {
         if let Some(recorder) = self.recorder().await {
             let mut history = recorder.follow_timeline();

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use crate::testcontainers::{
     CopyToContainer, Image,
-    core::{ContainerPort, WaitFor},
+    core::{ContainerPort, ImageSelection, WaitFor},
 };
 
 /// The option that names each credential, and its path in the container.
@@ -63,8 +63,8 @@ impl Image for ControllerImage {
         "firedrill"
     }
 
-    fn tag(&self) -> &'static str {
-        "local"
+    fn image_selection(&self) -> ImageSelection {
+        ImageSelection::from_tag("local")
     }
 
     fn ready_conditions(&self) -> Vec<WaitFor> {

@@ -53,6 +53,8 @@ pub(crate) fn options() -> Options {
         },
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::Error,
         strict_booleans: true,
+        // Generated files often quote numbers, as in `nodes: "3"`.
+        coerce_quoted_scalars: true,
         // Errors carry their own excerpt.
         with_snippet: false,
     }

@@ -748,7 +748,7 @@ expect:
             ("time_to_first_success", _) if is_total => Some(first_served(0.0, 1)),
             ("time_to_first_success_after_heal", _) if is_total && begin + edge < lasts => {
                 let is_relapsed = fault.windows.get(1).is_some_and(|(from, _)| from - edge < lasts);
-                Some(first_served(lasts, 1)).filter(|_| !is_relapsed)
+                (!is_relapsed).then(|| first_served(lasts, 1))
             }
             ("time_to_impact", Effect::Refuse) if first_end - begin > edge => exact(begin).map(after_stall),
             ("time_to_impact", Effect::Hold | Effect::Delay(_)) => {

@@ -58,7 +58,7 @@ impl ByteBudget {
             let total = used.saturating_add(bytes);
             (used == 0 || total <= self.max).then_some(total)
         };
-        let before = self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, fits);
+        let before = self.used.try_update(Ordering::AcqRel, Ordering::Acquire, fits);
         before.is_ok().then(|| Permit {
             budget_used: Arc::clone(&self.used),
             bytes,

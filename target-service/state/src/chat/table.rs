@@ -6,7 +6,9 @@
 use std::{cmp::Ordering, collections::BTreeMap, fmt, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use redb::{AccessGuard, Database, ReadOnlyTable, ReadableDatabase as _, TableDefinition, WriteTransaction};
+use redb::{
+    AccessGuard, Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction,
+};
 
 use super::error::ChatError;
 
@@ -25,7 +27,7 @@ pub(super) type Record<'a> = (Slice<'a>, Slice<'a>);
 /// Bytes that are borrowed from the buffer or from the database.
 pub(super) enum Slice<'a> {
     Buffered(&'a [u8]),
-    Stored(AccessGuard<'static, Raw>),
+    Stored(AccessGuard<'a, Raw>),
 }
 
 impl Slice<'_> {
@@ -68,7 +70,7 @@ impl Table {
         &self,
         range: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> Result<impl Iterator<Item = Result<Record<'_>, ChatError>> + use<'_>, ChatError> {
-        let mut stored = self.stored.range::<&[u8]>(range)?.peekable();
+        let mut stored = self.stored.range(range)?.peekable();
         let mut buffered = self.buffer.range::<[u8], _>(range).peekable();
         Ok(std::iter::from_fn(move || {
             loop {

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use redb::{Database, Durability, StorageBackend, WriteTransaction};
+use redb::{BackendError, Database, Durability, StorageBackend, WriteTransaction};
 
 use super::StorageError;
 use crate::env::{Disk, DiskError, DiskFile, parent};
@@ -259,24 +259,24 @@ struct Backend {
 }
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
-        self.file.len().map_err(DiskError::into_io)
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.file.len().map_err(DiskError::into_io)?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read_at(offset, out).map_err(DiskError::into_io)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.file.read_at(offset, out).map_err(DiskError::into_io)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.truncate(len).map_err(DiskError::into_io)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.file.truncate(len).map_err(DiskError::into_io)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.file.sync().map_err(DiskError::into_io)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.file.sync().map_err(DiskError::into_io)?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.file.write_at(offset, data).map_err(DiskError::into_io)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.file.write_at(offset, data).map_err(DiskError::into_io)?)
     }
 }
 

@@ -87,15 +87,15 @@ impl Collector {
 struct Groups {
     /// The labels of the groups from number 1 on.
     labels: Vec<String>,
-    of_session: LookupMap<u64, SmallVec<[usize; 3]>>,
+    of_session: LookupMap<u64, SmallVec<usize, 3>>,
     is_only_all_clients: bool,
 }
 
 impl Groups {
     /// Returns the numbers of a session's groups.
-    fn of(&mut self, system: &SystemView, session: u64) -> SmallVec<[usize; 3]> {
+    fn of(&mut self, system: &SystemView, session: u64) -> SmallVec<usize, 3> {
         if self.is_only_all_clients || system.session_groups.is_empty() {
-            return SmallVec::from_slice(&[0]);
+            return SmallVec::from([0]);
         }
         let numbers = self.of_session.entry(session).or_insert_with(|| {
             let numbers = system.session_groups.get(&session).into_iter().flatten().map(|label| {
@@ -105,7 +105,7 @@ impl Groups {
             });
             std::iter::once(0).chain(numbers).collect()
         });
-        SmallVec::from_slice(numbers)
+        SmallVec::from(&numbers[..])
     }
 
     fn label(&self, number: usize) -> &str {

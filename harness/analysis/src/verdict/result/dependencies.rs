@@ -89,7 +89,7 @@ pub(super) fn recoveries(history: &History, rows: &[Row]) -> Vec<DependencyRecov
                     continue;
                 };
                 // A fault on a link leaves the dependency's own clients and its leader alone.
-                let own = Some(dependency).filter(|_| !is_on_link(fault));
+                let own = (!is_on_link(fault)).then_some(dependency);
                 let by_clients = own.and_then(|it| time_to_recover(rows, &it.name, fault));
                 let by_leader = || Some((RecoverySign::NewLeader, new_leader(history, own?, fault, effective)?));
                 let by_heal = fault

@@ -10,7 +10,7 @@ use firedrill::{
     drill::{Builder, Client, Cluster, Plane, Put, Result, millis, secs},
     testcontainers::{
         ContainerRequest, GenericImage, Image, ImageExt as _, TestcontainersError,
-        core::{AccessMode, CmdWaitFor, ContainerState, ExecCommand, Mount, WaitFor},
+        core::{AccessMode, CmdWaitFor, ContainerState, ExecCommand, ImageSelection, Mount, WaitFor},
         runners::AsyncRunner as _,
     },
 };
@@ -83,8 +83,8 @@ impl Image for Scripted {
         "firedrill-redis"
     }
 
-    fn tag(&self) -> &str {
-        "local"
+    fn image_selection(&self) -> ImageSelection {
+        ImageSelection::from_tag("local")
     }
 
     fn ready_conditions(&self) -> Vec<WaitFor> {
@@ -105,7 +105,7 @@ impl Image for Scripted {
         Ok(vec![ExecCommand::new(["touch", "/tmp/go"])])
     }
 
-    fn exec_after_start(&self, state: ContainerState) -> Result<Vec<ExecCommand>, TestcontainersError> {
+    async fn exec_after_start_async(&self, state: ContainerState) -> Result<Vec<ExecCommand>, TestcontainersError> {
         if self.needs_host_port {
             state.host_port_ipv4(PORT.into())?;
         }

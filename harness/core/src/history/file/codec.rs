@@ -4,12 +4,9 @@
 //! written field by field in postcard's wire format, and are decoded in place so that their memory is reused. Any
 //! change to their fields needs a new [`FORMAT`](crate::history::FORMAT).
 
-use std::{collections::BTreeMap, io, mem, sync::Arc};
+use std::{collections::BTreeMap, convert::Infallible, io, mem, sync::Arc};
 
-use postcard::{
-    de_flavors::Slice,
-    ser_flavors::{ExtendFlavor, Flavor as _},
-};
+use postcard::{DeserializerError, SerializerError, UnexpectedEnd, de_flavors::Slice, ser_flavors::ExtendFlavor};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -43,7 +40,11 @@ enum Problem {
     #[error("a map has the key `{0}` twice")]
     DuplicateKey(String),
     #[error("invalid or missing field: {0}")]
-    Field(#[from] postcard::Error),
+    Field(#[from] DeserializerError<UnexpectedEnd, Infallible>),
+    #[error("invalid text: {0}")]
+    Text(#[from] std::str::Utf8Error),
+    #[error("cannot encode a field: {0}")]
+    Encode(#[from] SerializerError<Infallible, Infallible>),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     #[error(transparent)]
@@ -99,10 +100,9 @@ pub(crate) fn closing_body(events: u64, hash: u64) -> Vec<u8> {
 
 fn append_binary(out: &mut Vec<u8>, kind: u8, value: &impl Field) -> io::Result<()> {
     append_record(out, kind, |out| {
-        let output = ExtendFlavor::new(mem::take(out));
-        let mut serializer = Output { output };
+        let mut serializer = Output::from_flavor(ExtendFlavor::new(mem::take(out)));
         let written = value.encode(&mut serializer);
-        *out = serializer.output.finalize().map_err(io::Error::other)?;
+        *out = serializer.finalize().map_err(io::Error::other)?;
         written.map_err(io::Error::other)
     })
 }
@@ -309,7 +309,7 @@ variants!(SessionChange {
 });
 
 fn utf8(bytes: &[u8]) -> Result<&str> {
-    str::from_utf8(bytes).map_err(|_| error(postcard::Error::DeserializeBadUtf8))
+    str::from_utf8(bytes).map_err(error)
 }
 
 impl Field for String {

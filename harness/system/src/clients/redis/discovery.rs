@@ -94,8 +94,8 @@ async fn ask(pool: &Pool, address: SocketAddr) -> Option<Answer> {
 fn view(primary: &Value) -> Option<View> {
     let Value::Array(fields) = primary else { return None };
     let value = |name: &str| {
-        let mut pairs = fields.chunks_exact(2);
-        text(&pairs.find(|pair| text(&pair[0]) == Some(name))?[1])
+        let [_, value] = fields.as_chunks().0.iter().find(|[key, _]| text(key) == Some(name))?;
+        text(value)
     };
     Some(View {
         epoch: value("config-epoch")?.parse().ok()?,
