@@ -35,7 +35,7 @@ echo "== programs"
 # Zig links against an older glibc than the host's.
 python3 -m venv "$target/release-tools"
 PATH=$target/release-tools/bin:$PATH
-pip install --quiet --disable-pip-version-check cargo-zigbuild==0.24.1 ziglang==0.15.2 build==1.6.1
+pip install --quiet --disable-pip-version-check cargo-zigbuild==0.25.1 ziglang==0.17.1 build==1.6.1
 compile() { cargo zigbuild --locked --profile dist --target "$triple.$glibc" --target-dir "$target" "$@"; }
 compile --features docker,kubernetes --bin firedrill --bin target-service
 compile --manifest-path drivers/Cargo.toml
