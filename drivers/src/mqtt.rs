@@ -264,6 +264,8 @@ fn reason(error: Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use firedrill_proto::firedrill::v1::{PerformRequest, connection_event::Event, perform_request::Kind};
     use rumqttc::v5::mqttbytes::v5::{ConnAck, SubAck};
     use tokio::net::{TcpListener, TcpStream};
@@ -289,7 +291,7 @@ mod tests {
                 max_outgoing_size: None,
             };
             let mut broker = Self(Framed::new(listener.accept().await.unwrap().0, codec), service);
-            assert!(matches!(broker.read().await, Packet::Connect(connect, ..) if !connect.clean_start));
+            assert_matches!(broker.read().await, Packet::Connect(connect, ..) if !connect.clean_start);
             let present = ConnAck {
                 session_present: true,
                 code: ConnectReturnCode::Success,

@@ -114,7 +114,7 @@ impl Search {
                 .filter(|it| has_verdict(*it.1))
                 .map(|(value, exit)| (*value, *exit == Exit::Pass)),
         );
-        let steps = decided.windows(2).filter_map(|pair| match *pair {
+        let steps = decided.array_windows().filter_map(|pair| match *pair {
             [(passes, true), (fails, false)] | [(fails, false), (passes, true)] => Some((passes, fails)),
             _ => None,
         });
@@ -136,10 +136,10 @@ impl Search {
                         .map(|it| *it.0),
                 );
                 let gaps = tried
-                    .windows(2)
+                    .array_windows()
                     .filter(|it| it.contains(&passes) || it.contains(&fails));
-                gaps.filter(|it| it[1] - it[0] > width.div_ceil(LAST_PARTS))
-                    .map(|it| it[0].midpoint(it[1]))
+                gaps.filter(|[low, high]| high - low > width.div_ceil(LAST_PARTS))
+                    .map(|[low, high]| low.midpoint(*high))
                     .collect()
             }
             _ => Vec::new(),

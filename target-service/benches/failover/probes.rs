@@ -112,6 +112,6 @@ impl Probes {
 
 /// Returns the adjacent pair in the sorted `instants` that is furthest apart.
 pub(crate) fn longest_gap(instants: &[Nanos]) -> (Nanos, Nanos) {
-    let gaps = instants.windows(2).map(|pair| (pair[0], pair[1]));
+    let gaps = instants.array_windows().map(|&[from, to]| (from, to));
     gaps.max_by_key(|(from, to)| to.since(*from)).unwrap_or_default()
 }

@@ -1,6 +1,7 @@
 //! Tests of the volatile disk, including a model-based test with random operations and a power loss.
 
 use std::{
+    assert_matches,
     collections::{BTreeMap, BTreeSet},
     ffi::{OsStr, OsString},
     fs,
@@ -366,7 +367,7 @@ fn symlinks_and_attributes_are_durable() {
     let file = again.node(again.find(ROOT, OsStr::new("file")).unwrap()).unwrap();
     assert_eq!(file.attr.mode, 0o750);
     let link = again.node(again.find(ROOT, OsStr::new("link")).unwrap()).unwrap();
-    assert!(matches!(&link.kind, Kind::Symlink(target) if target == "file"));
+    assert_matches!(&link.kind, Kind::Symlink(target) if target == "file");
 }
 
 #[test]

@@ -135,8 +135,8 @@ impl ContainerTemplate {
             let wait = ExecCommand::new(["true"]).with_container_ready_conditions(conditions);
             container.exec(wait).await?;
         }
-let state = ContainerState::from_container(container).await?;
-for command in self.0.after_ready(state).await? {
+        let state = ContainerState::from_container(container).await?;
+        for command in self.0.after_ready(state).await? {
             container.exec(command).await?;
         }
         Ok(())
@@ -214,7 +214,7 @@ impl<I: Image + fmt::Debug> Source for ContainerRequest<I> {
 
     async fn after_ready(&self, state: ContainerState) -> Result<Vec<ExecCommand>, TestcontainersError> {
         // It calls `exec_after_start`, unless the image overrides it.
-self.image().exec_after_start_async(state).await
+        self.image().exec_after_start_async(state).await
     }
 }
 

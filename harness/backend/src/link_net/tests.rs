@@ -1,6 +1,7 @@
 //! Tests of links over real sockets: cuts hold data back, resets propagate, and nothing is lost or reordered.
 
 use std::{
+    assert_matches,
     io::ErrorKind,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     time::Duration,
@@ -434,10 +435,8 @@ async fn rejects_unknown_and_duplicate_links() {
         (fixture.id.clone(), Direction::Forward, CUT),
         (unknown.clone(), Direction::Forward, CUT),
     ];
-    assert!(matches!(
-        fixture.net.set_rules(&rules).await,
-        Err(BackendError::UnknownLink(id)) if id == unknown
-    ));
+    assert_matches!(fixture.net.set_rules(&rules).await,
+        Err(BackendError::UnknownLink(id)) if id == unknown);
     let probe = fixture
         .net
         .probe(std::slice::from_ref(&fixture.id), 1, TIMEOUT)

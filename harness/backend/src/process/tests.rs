@@ -1,6 +1,6 @@
 //! Tests of the process backend with real processes, cross-checked against the kernel.
 
-use std::{path::Path, process::Stdio};
+use std::{assert_matches, path::Path, process::Stdio};
 
 use firedrill_core::{base::RunClock, history::ProcessChange};
 use tokio::{
@@ -49,10 +49,7 @@ async fn node_starts_freezes_resumes_dies_and_restarts() {
     assert_eq!(started.line.as_deref(), Some(&*format!("ready {}", started.pid)));
     assert!(started.ready >= started.at);
     assert_eq!(procfs::marker_of(started.pid).as_deref(), Some(backend.run()));
-    assert!(matches!(
-        backend.start(&spec).await,
-        Err(BackendError::AlreadyRunning(_))
-    ));
+    assert_matches!(backend.start(&spec).await, Err(BackendError::AlreadyRunning(_)));
 
     let n1 = names(&["n1"]);
     let frozen = backend.signal(&n1, NodeSignal::Stop).await.unwrap().remove(0);
@@ -74,16 +71,14 @@ async fn node_starts_freezes_resumes_dies_and_restarts() {
         dead.text.contains("signal 9") && dead.text.contains("refuses"),
         "{dead:?}"
     );
-    assert!(matches!(
-        backend.signal(&n1, NodeSignal::Kill).await,
-        Err(BackendError::NotRunning { how, .. }) if how == "signal 9"
-    ));
+    assert_matches!(backend.signal(&n1, NodeSignal::Kill).await,
+        Err(BackendError::NotRunning { how, .. }) if how == "signal 9");
     let again = backend.start(&spec).await.unwrap();
     assert_ne!(again.pid, started.pid);
     let report = backend.tear_down().await.unwrap();
     assert_eq!((report.stopped, report.left), (n1, vec![]));
     assert!(ProcessId::of(again.pid).is_none());
-    assert!(matches!(backend.start(&spec).await, Err(BackendError::Closed)));
+    assert_matches!(backend.start(&spec).await, Err(BackendError::Closed));
 
     let mut changes = Vec::new();
     while let Ok(event) = events.try_recv() {
@@ -139,7 +134,7 @@ async fn multi_node_kill_is_all_or_nothing() {
         .signal(&names(&["n1", "n9"]), NodeSignal::Kill)
         .await
         .unwrap_err();
-    assert!(matches!(error, BackendError::UnknownNode(name) if name == "n9"));
+    assert_matches!(error, BackendError::UnknownNode(name) if name == "n9");
     let both = backend.signal(&names(&["n1", "n2"]), NodeSignal::Kill).await.unwrap();
     assert_eq!(both[0].sent, both[1].sent);
 }
@@ -189,10 +184,7 @@ async fn tcp_readiness_waits_for_port() {
     assert_eq!(&bytes, b"hello");
     backend.signal(&names(&["n1"]), NodeSignal::Kill).await.unwrap();
     let after = with_timeout(client.read(&mut bytes)).await;
-    assert!(
-        matches!(after, Ok(0) | Err(_)),
-        "the kill closes the connection through the link"
-    );
+    assert_matches!(after, Ok(0) | Err(_), "the kill closes the connection through the link");
 }
 
 #[tokio::test]

@@ -265,7 +265,7 @@ fn scorecards(args: &Args, dirs: &[PathBuf; 2], a: &Scorecard, b: &Scorecard) ->
         exits.push(exit);
         Ok(readings)
     };
-    let is_repeated = |card: &Scorecard| card.rows.windows(2).any(|it| it[0].outage == it[1].outage);
+    let is_repeated = |card: &Scorecard| card.rows.array_windows().any(|[a, b]| a.outage == b.outage);
     let times = match args.strict || !args.metrics.is_empty() || (is_repeated(a) && is_repeated(b)) {
         true => {
             let (a, b) = (read(&dirs[0], a)?, read(&dirs[1], b)?);

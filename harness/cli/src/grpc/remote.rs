@@ -125,16 +125,18 @@ pub(crate) async fn connect(url: &str, credentials: &Credentials) -> Result<Clie
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
     async fn distinguishes_invalid_url_from_refused_connection() {
         let credentials = Credentials::default();
         let connect = async |url: &str| connect(url, &credentials).await;
-        assert!(matches!(
+        assert_matches!(
             connect("http://controller.invalid:7700").await,
             Err(ConnectError::Unencrypted(_))
-        ));
+        );
         for invalid in ["localhost:7700", "ftp://localhost:7700", "http://", ""] {
             let message = connect(invalid).await.expect_err("invalid address").to_string();
             assert!(message.contains("http://HOST:PORT"), "{invalid}: {message}");

@@ -1,5 +1,7 @@
 //! Tests which events each filter selects.
 
+use std::assert_matches;
+
 use clap::Parser;
 use firedrill_core::history::Event;
 use serde_json::{Value, json};
@@ -174,9 +176,7 @@ fn filters_that_match_nothing_are_reported() {
         ("--node gw-1 --item 17", "no event matches all"),
     ] {
         let (_, misses) = select(words);
-        assert!(
-            matches!(&misses[..], [miss] if miss.contains(expected)),
-            "{words}: {misses:?}"
-        );
+        assert_matches!(&misses[..], [miss] if miss.contains(expected),
+            "{words}: {misses:?}");
     }
 }

@@ -267,6 +267,8 @@ impl<'de> Deserialize<'de> for Class {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const ENROL: Class = Class::new(&ClassInfo {
@@ -287,7 +289,7 @@ mod tests {
 
     #[test]
     fn registered_class_is_ordered_by_rank() {
-        assert!(matches!(Class::all(), [Class::LogIn, ENROL, Class::Send, ..]));
+        assert_matches!(Class::all(), [Class::LogIn, ENROL, Class::Send, ..]);
         assert!(ENROL.is_load(1) && !ENROL.is_load(0));
     }
 

@@ -1,6 +1,7 @@
 //! Tests of how the engine runs a [`Toggle`], in virtual time.
 
 use std::{
+    assert_matches,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -140,6 +141,6 @@ async fn heal_that_hangs_fails_and_leaves_the_fault_active() {
     };
     switch.inject(&rig, "1").await;
     let healed = rig.engine.heal("1").await;
-    assert!(matches!(healed, Err(FaultError::HealFailed(_))), "{healed:?}");
+    assert_matches!(healed, Err(FaultError::HealFailed(_)));
     assert_eq!(rig.engine.active(), ["1"]);
 }

@@ -343,6 +343,8 @@ impl Builder {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use firedrill_core::history::Class;
     use firedrill_system::SystemKind;
 
@@ -395,7 +397,7 @@ mod tests {
     fn builder_applies_scenario_validation() {
         let rejection = |builder: Builder, loads: &[Value], steps: &[Value]| {
             let error = builder.draft().unwrap().plan(loads, steps).unwrap_err();
-            assert!(matches!(error, Error::Invalid(_) | Error::Missing(_)), "{error}");
+            assert_matches!(error, Error::Invalid(_) | Error::Missing(_));
             error.to_string()
         };
         assert!(rejection(server().nodes(0), &[], &[]).contains("nodes"));

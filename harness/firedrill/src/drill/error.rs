@@ -99,18 +99,20 @@ impl From<RunError> for Error {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
     fn exit_codes_map_to_error_variants() {
         let of = |exit: Exit| Error::of(i32::from(exit.code()), "why".to_owned());
         assert!(of(Exit::Pass).is_none());
-        assert!(matches!(of(Exit::Inconclusive), Some(Error::Inconclusive(_))));
-        assert!(matches!(of(Exit::Budget), Some(Error::Failed(_))));
-        assert!(matches!(of(Exit::Violation), Some(Error::Failed(_))));
-        assert!(matches!(of(Exit::HealFailed), Some(Error::Harness(_))));
-        assert!(matches!(of(Exit::Interrupted), Some(Error::Interrupted(_))));
-        assert!(matches!(Error::of(-1, String::new()), Some(Error::Harness(_))));
+        assert_matches!(of(Exit::Inconclusive), Some(Error::Inconclusive(_)));
+        assert_matches!(of(Exit::Budget), Some(Error::Failed(_)));
+        assert_matches!(of(Exit::Violation), Some(Error::Failed(_)));
+        assert_matches!(of(Exit::HealFailed), Some(Error::Harness(_)));
+        assert_matches!(of(Exit::Interrupted), Some(Error::Interrupted(_)));
+        assert_matches!(Error::of(-1, String::new()), Some(Error::Harness(_)));
     }
 
     #[test]

@@ -54,7 +54,7 @@ async fn worst_gap_covers_a_key_that_starves_within_the_normal_latency() {
     let own = run.log.served.iter().filter(|it| it.key == Some(1));
     let mut successes = Vec::from_iter(own.filter_map(|it| it.acknowledged));
     successes.sort_by(f64::total_cmp);
-    let truth = successes.windows(2).map(|it| it[1] - it[0]).fold(0.0, f64::max);
+    let truth = successes.array_windows().map(|[a, b]| b - a).fold(0.0, f64::max);
     let measured = metric(&run, "worst_gap");
     assert!(truth > 550.0 && measured.high() >= Some(truth), "{measured:?}, {truth}");
 }

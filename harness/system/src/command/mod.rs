@@ -134,7 +134,7 @@ impl Command {
             })
             .collect();
         let requested: Vec<RequestSpec> = loads.iter().filter_map(|load| load.request.clone()).collect();
-        if requested.windows(2).any(|pair| !pair[0].is_same_request(&pair[1])) {
+        if requested.array_windows().any(|[a, b]| !a.is_same_request(b)) {
             return Err(SystemError::Invalid(format!(
                 "the loads on system {} define different requests, but its client supports only one; make them \
                  equal",

@@ -1,3 +1,5 @@
+use std::assert_matches;
+
 use firedrill_core::{
     base::{RngStreams, RunClock},
     history::{Header, Recorder},
@@ -92,6 +94,6 @@ async fn ids_do_not_collide_with_those_of_another_load() {
     let [Event::Op(write), Event::Read(read)] = &recorder.recorded().events[..] else {
         panic!("a write and a read were expected")
     };
-    assert!(matches!(write.subject, Subject::Item { item, .. } if item == ID_LIMIT + 7));
+    assert_matches!(write.subject, Subject::Item { item, .. } if item == ID_LIMIT + 7);
     assert_eq!(read.items[0].item, Some(ID_LIMIT + 7));
 }

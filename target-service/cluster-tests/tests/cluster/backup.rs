@@ -1,5 +1,7 @@
 //! Tests of online backups and of clusters restored from them.
 
+use std::assert_matches;
+
 use chat_state::{
     backup,
     env::{Clock, read_all},
@@ -430,7 +432,7 @@ async fn bad_backup_is_refused_and_leaves_no_identity() {
     other.state.stream_max = 7;
     assert!(refused(&other, &intact()).await.contains("state.stream_max"));
     let used = restored(&config, &[&intact()], &cluster.disks[&1]).await.unwrap_err();
-    assert!(matches!(used, RestoreError::NotEmpty(_)), "{used}");
+    assert_matches!(used, RestoreError::NotEmpty(_));
 }
 
 #[tokio::test(start_paused = true)]

@@ -22,6 +22,7 @@ mod traces;
 mod versions;
 
 use std::{
+    assert_matches,
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, atomic::Ordering},
     time::Duration,
@@ -467,7 +468,7 @@ async fn failed_sync_stops_only_that_node() {
     let refused = cluster.send_at(leader, &a, &b, 1).await.unwrap_err();
     assert_eq!(refused.reason, Reason::Maybe);
     let ended = cluster.tasks.remove(&leader).unwrap().await.unwrap();
-    assert!(matches!(ended, Err(NodeError::Storage(_))), "{ended:?}");
+    assert_matches!(ended, Err(NodeError::Storage(_)));
     cluster.network.nodes.lock().unwrap().remove(&leader);
     cluster.send(&a, &b, 1).await;
 }

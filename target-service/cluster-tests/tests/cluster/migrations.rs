@@ -1,5 +1,7 @@
 //! Tests of migrations (several moves towards one goal) under writes and node crashes.
 
+use std::assert_matches;
+
 use firedrill_proto::chat::v1::migration_goal::Goal;
 
 use super::{replica_moves::spread, *};
@@ -300,10 +302,7 @@ async fn abort_starts_no_more_moves_and_source_serves() {
         })
         .await;
     let answer = cluster.rpc(AbortOperationRequest { operation: id }).await;
-    assert!(matches!(
-        answer.phase(),
-        OperationPhase::Aborting | OperationPhase::Aborted
-    ));
+    assert_matches!(answer.phase(), OperationPhase::Aborting | OperationPhase::Aborted);
     let ended = ended(&cluster, id).await;
     assert_eq!(ended.phase(), OperationPhase::Aborted);
     assert!(ended.items_done < ended.items_total, "{ended:?}");

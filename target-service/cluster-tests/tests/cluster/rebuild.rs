@@ -1,6 +1,8 @@
 //! Tests replacing a node that lost its disk. Its id is retired, and no other node may be wiped while that would cost a
 //! quorum.
 
+use std::assert_matches;
+
 use super::{
     replica_moves::{begin, ended, held_by},
     *,
@@ -31,8 +33,9 @@ async fn lost_node_is_rebuilt_under_new_id_and_blocks_wipes() {
     });
     let all = led.await;
     check_removable(&wiped, &all).expect("all nodes are healthy");
-    assert!(
-        matches!(check_removable(&wiped, &all[..1]), Err(WipeError::Quorum { .. })),
+    assert_matches!(
+        check_removable(&wiped, &all[..1]),
+        Err(WipeError::Quorum { .. }),
         "a node that was not queried counts as lost"
     );
 

@@ -1,6 +1,6 @@
 //! Tests the spans that nodes record for sampled calls.
 
-use std::sync::Once;
+use std::{assert_matches, sync::Once};
 
 use firedrill_proto::chat::v1::peer_message::Message;
 use opentelemetry::{
@@ -159,7 +159,7 @@ async fn message_is_traced_from_proposal_to_delivery() {
 
     let commit = it.replication(1.into(), 2);
     assert_eq!(attribute(&commit, "chat.command"), "send".into());
-    assert!(matches!(attribute(&commit, "chat.raft.term"), Value::I64(1..)));
+    assert_matches!(attribute(&commit, "chat.raft.term"), Value::I64(1..));
     let forward = it.forward(&commit);
     assert_eq!(attribute(&forward, "chat.attempts"), Value::I64(1));
     let accept = it.replication(id(&forward), 2);
@@ -182,7 +182,7 @@ async fn new_leader_continues_the_trace_of_a_killed_one() {
     it.receive().await;
 
     let commit = it.replication(1.into(), 2);
-    assert!(matches!(commit.status, Status::Error { .. }));
+    assert_matches!(commit.status, Status::Error { .. });
     let accept = it.replication(id(&it.forward(&commit)), 1);
     it.child(id(&accept), "chat.deliver");
 }
@@ -207,6 +207,6 @@ async fn proposal_fails_when_leadership_is_lost() {
     it.cluster.sleep_ms(3000).await;
 
     let proposal = it.replication(1.into(), 0);
-    assert!(matches!(proposal.status, Status::Error { .. }));
+    assert_matches!(proposal.status, Status::Error { .. });
     assert_eq!(attribute(&proposal, "error.type"), Reason::Maybe.as_str().into());
 }

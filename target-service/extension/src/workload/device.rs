@@ -406,7 +406,7 @@ mod tests {
                 if next > total { break; }
             }
             // Only GAP_TRIES gaps in a row skip a sequence; delivered sequences always increase.
-            prop_assert!(delivered.windows(2).all(|pair| pair[0] < pair[1]));
+            prop_assert!(delivered.array_windows().all(|[a, b]| a < b));
             for sequence in device.cursor() + 1..=total {
                 prop_assert_eq!(device.on_event(&delivery(sequence), ms(3)), Reaction::Deliver);
                 delivered.push(sequence);

@@ -148,6 +148,8 @@ pub fn wipe(config: &NodeConfig, disk: &Arc<dyn Disk>, others: &[StatusResponse]
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use chat_state::env::{Clock, SimDisk, Streams};
     use firedrill_proto::chat::v1::{PlacementStatus, ShardStatus};
 
@@ -253,11 +255,11 @@ mod tests {
                         "a node started on a partly wiped directory"
                     );
                     let again = wipe(&config, &attached, &others);
-                    assert!(matches!(again, Ok(()) | Err(WipeError::NoIdentity(3))), "{again:?}");
+                    assert_matches!(again, Ok(()) | Err(WipeError::NoIdentity(3)));
                 }
             }
         }
         let no_identity = wipe(&config, &(Arc::new(SimDisk::new()) as Arc<dyn Disk>), &others).unwrap_err();
-        assert!(matches!(no_identity, WipeError::NoIdentity(3)), "{no_identity}");
+        assert_matches!(no_identity, WipeError::NoIdentity(3));
     }
 }

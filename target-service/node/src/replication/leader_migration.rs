@@ -134,6 +134,8 @@ impl PlacementReplica {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use firedrill_proto::chat::v1::{MigrationGoal, MoveLeader};
 
     use super::*;
@@ -170,6 +172,6 @@ mod tests {
             "a finished migration blocks nothing"
         );
         map.shards[0].members = vec![1, 3];
-        assert!(matches!(next_for(&map, 1), NextTransfer::Impossible(_)));
+        assert_matches!(next_for(&map, 1), NextTransfer::Impossible(_));
     }
 }

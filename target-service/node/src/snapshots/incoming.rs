@@ -178,6 +178,8 @@ pub(crate) fn is_snapshot(chunk: &SnapshotChunk) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use firedrill_proto::chat::v1::Snapshot;
     use proptest::prelude::*;
 
@@ -302,10 +304,7 @@ mod tests {
             assert!(take(&mut incoming, chunk, Duration::ZERO).unwrap().is_some());
         }
         let refused = take(&mut incoming, last, Duration::ZERO);
-        assert!(
-            matches!(&refused, Err(SnapshotRejection::Malformed(it)) if it.what == "snapshot digest"),
-            "{refused:?}"
-        );
+        assert_matches!(&refused, Err(SnapshotRejection::Malformed(it)) if it.what == "snapshot digest");
         let restarted = take(&mut incoming, last, Duration::ZERO).unwrap().unwrap();
         assert_eq!(restarted.ack.received, 0);
     }

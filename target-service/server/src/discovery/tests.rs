@@ -229,7 +229,7 @@ fn off_and_fail_static_never_withdraw() {
             .unwrap();
         assert_eq!(during.1, Announcement::Publish { healthy: sick }, "{rule}");
         assert!(
-            announcements.windows(2).all(|two| two[1].0 - two[0].0 <= 3000),
+            announcements.array_windows().all(|[a, b]| b.0 - a.0 <= 3000),
             "{rule}: a renewal was late"
         );
     }

@@ -156,6 +156,8 @@ impl Service<Uri> for Ready {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 
     use super::*;
@@ -167,7 +169,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         drop(listener);
-        assert!(matches!(dial(&address, LONG).await, Err(DialError::Refused(_))));
+        assert_matches!(dial(&address, LONG).await, Err(DialError::Refused(_)));
     }
 
     #[tokio::test]
@@ -177,7 +179,7 @@ mod tests {
         let (outcome, _) = tokio::join!(dial(&address, LONG), async {
             drop(listener.accept().await.unwrap());
         });
-        assert!(matches!(outcome, Err(DialError::Refused(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(DialError::Refused(_)));
     }
 
     #[tokio::test]
@@ -185,7 +187,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let outcome = dial(&address, Duration::from_millis(30)).await;
-        assert!(matches!(outcome, Err(DialError::TimedOut(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(DialError::TimedOut(_)));
     }
 
     #[tokio::test]

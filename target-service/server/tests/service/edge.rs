@@ -1,7 +1,7 @@
 //! Tests gateways, the discovery service and the status page against a real node over loopback. The gateway-to-node
 //! link can be cut while clients stay connected.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{assert_matches, collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use firedrill_proto::chat::v1::{
     AcknowledgeRequest, Caller, Delivery, FenceRequest, GatewayAddress, GatewayStatusRequest, GatewayStatusResponse,
@@ -378,10 +378,7 @@ async fn clients_use_local_gateway_until_it_stops_and_sessions_are_shared() {
 
     // Gateways reject admin calls, and the registry rejects unknown gateways.
     let fence = ann.client.call(FenceRequest::default()).await.outcome.unwrap_err();
-    assert!(
-        matches!(&fence, CallError::Refused(refusal) if refusal.reason == Reason::Invalid),
-        "{fence}"
-    );
+    assert_matches!(&fence, CallError::Refused(refusal) if refusal.reason == Reason::Invalid);
     let mut registry = RegistryClient::connect(format!("http://{}", rig.gateways["a"].peer))
         .await
         .unwrap();
@@ -441,10 +438,7 @@ async fn fail_static_keeps_endpoints_and_connections() {
     .await;
     // The stream ends with an explicit refusal, not a broken connection.
     let end = ann.next_delivery().await.unwrap_err();
-    assert!(
-        matches!(&end, StreamEnd::Refused(CallError::Refused(why)) if why.reason == Reason::NoQuorum),
-        "{end}"
-    );
+    assert_matches!(&end, StreamEnd::Refused(CallError::Refused(why)) if why.reason == Reason::NoQuorum);
     let until_refused = async |_: &Rig| {
         let outcome = ann.presence_within(Duration::from_secs(5)).await;
         matches!(outcome, Err(CallError::Refused(refusal)) if refusal.reason == Reason::NoQuorum)
@@ -523,7 +517,7 @@ async fn discovery_applies_overrides_and_rejects_old_incarnation() {
     // too.
     let through = rig.gateway_pool("a").endpoint(1).await.unwrap();
     let outcome = through.client.refresh_routes().await;
-    assert!(matches!(outcome, Err(CallError::NotSent(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(CallError::NotSent(_)));
     set_override(OverrideKind::None, "", 0).await.unwrap();
     assert_eq!(rig.names().await.len(), 2);
     assert!(set_override(OverrideKind::Empty, "", 0).await.is_err());
@@ -614,10 +608,7 @@ async fn gateway_forwards_each_callers_protocol_versions() {
     }
     // What a gateway answers by itself is no exception.
     let refused = ann.client.with_protocols(versions(3, 4)).routes().await.unwrap_err();
-    assert!(
-        matches!(&refused, CallError::Refused(refusal) if refusal.reason == none_shared),
-        "{refused}"
-    );
+    assert_matches!(&refused, CallError::Refused(refusal) if refusal.reason == none_shared);
 }
 
 /// Returns a registration of the first generation.

@@ -2,6 +2,7 @@
 //! classifies outcomes.
 
 use std::{
+    assert_matches,
     net::{SocketAddr, TcpListener as StdListener},
     sync::{Arc, Mutex},
     time::Duration,
@@ -402,7 +403,7 @@ async fn stream_yields_events_and_end_reason() {
 
     let mut stream = client.subscribe(request).await.outcome.unwrap();
     drop(server);
-    assert!(matches!(stream.next().await, Err(StreamEnd::Lost(_))));
+    assert_matches!(stream.next().await, Err(StreamEnd::Lost(_)));
 }
 
 /// Paused devices stop reading, but share a connection with devices that keep reading.

@@ -255,6 +255,8 @@ fn at_most(what: &'static str, count: usize, max: usize) -> Result<(), Refused> 
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::chat::ids::{session_id, user_id};
 
@@ -276,32 +278,29 @@ mod tests {
             with(|it| it.body = vec![0; BODY_BYTES_MAX].into()),
             Ok(conversation_id(sender, recipient))
         );
-        assert!(matches!(
+        assert_matches!(
             with(|it| it.body = vec![0; BODY_BYTES_MAX + 1].into()),
             Err(Refused::BodyTooLarge { .. })
-        ));
+        );
         assert_eq!(with(|it| it.device = 11), Err(Refused::DeviceInvalid { device: 11 }));
         assert_eq!(with(|it| it.device = 0), Err(Refused::DeviceInvalid { device: 0 }));
         assert_eq!(
             with(|it| it.recipient = it.sender),
             Err(Refused::SelfSend { user: sender })
         );
-        assert!(matches!(
+        assert_matches!(
             with(|it| it.session = session_id(4, 1)),
             Err(Refused::SessionEnded { .. })
-        ));
+        );
     }
 
     #[test]
     fn batches_are_bounded() {
         assert!(fence(FENCE_SESSIONS_MAX).is_ok());
-        assert!(matches!(fence(FENCE_SESSIONS_MAX + 1), Err(Refused::TooMany { .. })));
+        assert_matches!(fence(FENCE_SESSIONS_MAX + 1), Err(Refused::TooMany { .. }));
         assert!(outbox(1, OUTBOX_ITEMS_MAX, 2).is_ok());
-        assert!(matches!(
-            outbox(1, OUTBOX_ITEMS_MAX + 1, 2),
-            Err(Refused::TooMany { .. })
-        ));
-        assert!(matches!(outbox(2, 1, 2), Err(Refused::Malformed { .. })));
+        assert_matches!(outbox(1, OUTBOX_ITEMS_MAX + 1, 2), Err(Refused::TooMany { .. }));
+        assert_matches!(outbox(2, 1, 2), Err(Refused::Malformed { .. }));
     }
 
     #[test]

@@ -1,6 +1,9 @@
 //! Tests of replica groups, and of replicas receiving invalid messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    assert_matches,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use bytes::Bytes;
 use firedrill_proto::chat::v1::{
@@ -157,10 +160,7 @@ fn transfer_rejects_lagging_or_unresponsive_target() {
     group.partitioned = vec![lagging];
     group.propose(150);
     let behind = group.rig(leader).replica.transfer(lagging, &none);
-    assert!(
-        matches!(behind, Err(TransferError::Behind { entries: 129.. })),
-        "{behind:?}"
-    );
+    assert_matches!(behind, Err(TransferError::Behind { entries: 129.. }));
     group.tick(12);
     assert_eq!(
         group.rig(leader).replica.transfer(lagging, &none),

@@ -82,7 +82,7 @@ mod tests {
                 .filter(|n| sent.iter().filter(|it| *it == n).count() == times)
                 .count()
         };
-        let overtaken = sent.windows(2).filter(|pair| pair[0] > pair[1]).count();
+        let overtaken = sent.array_windows().filter(|[a, b]| a > b).count();
         assert!((70..130).contains(&arrived(0)) && (70..130).contains(&arrived(2)));
         assert!(overtaken > 100, "{overtaken}");
     }

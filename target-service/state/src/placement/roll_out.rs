@@ -134,6 +134,8 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use firedrill_proto::chat::v1::{
         AbortMove, AdvanceMigration, BeginMigration, MigrationGoal, PlacementCommand, RollOutStage,
         placement_command::Command,
@@ -195,17 +197,11 @@ mod tests {
         ];
         for (stages, why) in wrong {
             let refused = begin(&mut machine, request(stages));
-            assert!(
-                matches!(&refused, Reply::Invalid(message) if message.contains(why)),
-                "{refused:?}"
-            );
+            assert_matches!(&refused, Reply::Invalid(message) if message.contains(why));
         }
         begin(&mut machine, request(&[&[1, 2], &[3]]));
         let other = begin(&mut machine, request(&[&[3]]));
-        assert!(
-            matches!(&other, Reply::Busy(why) if why.contains("roll_out")),
-            "{other:?}"
-        );
+        assert_matches!(&other, Reply::Busy(why) if why.contains("roll_out"));
         for (node, after) in [(1, (RestartNodes, 1)), (2, (Settle, 1))] {
             let nodes = vec![node];
             apply(&mut machine, Command::Restarted(NodesRestarted { migration: 1, nodes }));

@@ -1,5 +1,7 @@
 //! Tests of the placement state machine and of the steps that complete an operation.
 
+use std::assert_matches;
+
 use firedrill_proto::chat::v1::{
     AbortMove, AddNodes, AdvanceMigration, AdvanceOperation, BeginMigration, BeginMove, ConfState, MigrationGoal,
     MoveReport, MoveShards, NodeSelector, NodeState, OperationPhase, PlacementCommand, PlacementNode, RemoveNodes,
@@ -207,21 +209,22 @@ fn abort_rolls_back_until_new_replica_votes() {
         panic!("the abort should be rejected")
     };
     assert!(message.contains("ENTER_JOINT"), "{message}");
-    assert!(matches!(machine.apply(5, 1, abort(9)), Reply::Invalid(_)));
+    assert_matches!(machine.apply(5, 1, abort(9)), Reply::Invalid(_));
 }
 
 #[test]
 fn invalid_moves_are_rejected_and_retries_idempotent() {
     let mut machine = machine();
     for (shard, from, to) in [(9, 3, 4), (0, 4, 5), (0, 1, 2), (0, 1, 0)] {
-        assert!(
-            matches!(machine.apply(1, 1, begin(shard, from, to)), Reply::Invalid(_)),
+        assert_matches!(
+            machine.apply(1, 1, begin(shard, from, to)),
+            Reply::Invalid(_),
             "{shard} {from} {to}"
         );
     }
     let first = machine.apply(2, 1, begin(0, 3, 4));
     assert_eq!(machine.apply(3, 1, begin(0, 3, 4)), first);
-    assert!(matches!(machine.apply(4, 1, begin(0, 2, 5)), Reply::Busy(_)));
+    assert_matches!(machine.apply(4, 1, begin(0, 2, 5)), Reply::Busy(_));
     assert_eq!(machine.map().version, 2, "a refusal changes nothing");
     assert_eq!(
         machine.apply(5, 1, advance(1, OperationPhase::CatchUp, 1)),
@@ -413,6 +416,8 @@ proptest! {
 }
 
 mod slots {
+    use std::assert_matches;
+
     use firedrill_proto::chat::v1::{
         AdvanceHandoff, BeginHandoff, HandoffOperation, MovedSlot, OperationPhase as Phase, RecoverHandoffs,
         SlotReport, SlotStage,
@@ -548,7 +553,7 @@ mod slots {
             if what == "late" {
                 assert_eq!(after, Phase::CutOver);
                 let request = machine.apply(50, 1, abort(id));
-                assert!(matches!(request, Reply::Invalid(_)), "{request:?}");
+                assert_matches!(request, Reply::Invalid(_));
                 // The source's freeze timed out before it learned that it may give up ownership.
                 assert_eq!(
                     feed_reports(&mut machine, &report(0, id, SourceAborted), &target),

@@ -282,6 +282,8 @@ impl StorageBackend for Backend {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
     use redb::{ReadableDatabase as _, ReadableTable as _, TableDefinition};
 
@@ -361,10 +363,7 @@ mod tests {
         put(&db, 1, b"one");
         disk.fail_next_sync("s");
         let error = db.checkpoint().unwrap_err();
-        assert!(
-            matches!(&error, StorageError::Database { file, .. } if file == "s"),
-            "{error}"
-        );
+        assert_matches!(&error, StorageError::Database { file, .. } if file == "s");
     }
 
     proptest! {

@@ -627,6 +627,8 @@ fn split(outages: &[Outage], sums: &PrefixSums<'_>, fault_starts: &[Nanos]) -> V
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -736,7 +738,7 @@ mod tests {
         };
         let samples = generate(4, 20_000, |at| at >= 19_700);
         let found = outages(&samples, &lenient, HOLD, Nanos::from_millis(20_000));
-        assert!(matches!(found[..], [Outage { to: None, .. }]), "{found:?}");
+        assert_matches!(found[..], [Outage { to: None, .. }]);
     }
 
     #[test]

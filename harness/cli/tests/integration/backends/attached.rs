@@ -1,5 +1,7 @@
 //! Runs on the containers of a running Compose project.
 
+use std::assert_matches;
+
 use firedrill::backend::{BackendError, Plane, journal::unique_run};
 
 use super::{
@@ -39,7 +41,7 @@ pub(super) async fn project_confines_and_admits_one_run() {
     attach(&first).unwrap();
     first.network().reserve("store", &[Plane::Client]).await.unwrap();
     let refused = first.network().reserve(&outsider.0, &[Plane::Client]).await;
-    assert!(matches!(refused, Err(BackendError::NotRunning { .. })), "{refused:?}");
+    assert_matches!(refused, Err(BackendError::NotRunning { .. }));
 
     let busy = attach(&second).unwrap_err().to_string();
     assert!(busy.contains("another run"), "{busy}");

@@ -8,7 +8,7 @@ mod kept_writes;
 mod kill_leader;
 
 use std::{
-    fs,
+    assert_matches, fs,
     net::TcpStream,
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
@@ -70,7 +70,7 @@ pub(super) fn failure(result: Result) -> Result<String> {
 #[track_caller]
 pub(super) fn assert_rejected<T: std::fmt::Debug>(result: Result<T>, expected: &str) {
     let error = result.unwrap_err();
-    assert!(matches!(error, Error::Invalid(_) | Error::Missing(_)), "{error}");
+    assert_matches!(error, Error::Invalid(_) | Error::Missing(_));
     assert!(error.to_string().contains(expected), "{error}");
 }
 
@@ -205,13 +205,13 @@ pub(super) async fn unsteady_load_is_inconclusive() -> Result {
     let cluster = system.start().await?;
     let load = cluster.load(pings().expect("pong")).start().await?;
     let error = load.steady(secs(1)).await.unwrap_err();
-    assert!(matches!(error, Error::Inconclusive(_)), "{error}");
+    assert_matches!(error, Error::Inconclusive(_));
     let message = error.to_string();
     for part in ["steady state was not reached", "reproduce: FIREDRILL_SEED=1 "] {
         assert!(message.contains(part), "{message}");
     }
     // Later calls return the same error.
-    assert!(matches!(load.finish().await, Err(Error::Inconclusive(_))));
+    assert_matches!(load.finish().await, Err(Error::Inconclusive(_)));
     drop(cluster);
     assert!(dir_in(&message).unwrap().join("report.html").is_file(), "it is kept");
     Ok(())

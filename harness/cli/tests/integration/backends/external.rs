@@ -1,6 +1,6 @@
 //! An external container is restored after every kind of fault.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{assert_matches, net::SocketAddr, time::Duration};
 
 use firedrill::{
     backend::{NodeLimits, NodeSignal, journal::JournalAction},
@@ -104,7 +104,7 @@ async fn faults_take_effect_and_heal(server: &Server) {
 
     let slow = proxy.delay(Duration::from_millis(30)).await.unwrap();
     let replacing = proxy.cut().await;
-    assert!(matches!(replacing, Err(Error::Invalid(_))), "{replacing:?}");
+    assert_matches!(replacing, Err(Error::Invalid(_)));
     slow.heal().await.unwrap();
     let cut = proxy.cut().await.unwrap();
     assert_held(&mut stream).await;
@@ -120,7 +120,7 @@ async fn faults_take_effect_and_heal(server: &Server) {
 
     let dead = container.kill().await.unwrap();
     assert!(dead.evidence().contains("signal 9"), "{dead:?}");
-    assert!(matches!(container.freeze().await, Err(Error::Invalid(_))));
+    assert_matches!(container.freeze().await, Err(Error::Invalid(_)));
     dead.heal().await.unwrap();
     // The proxy address is unchanged, although Docker may now publish another port.
     dial(proxy.address(), "").await;
@@ -142,7 +142,7 @@ async fn limits_are_restored(server: &Server) {
     let limited = container.limit(LOW_LIMITS).await.unwrap();
     assert!(limited.evidence().contains(&LOW_LIMITS.to_string()), "{limited:?}");
     let replacing = container.limit(LOW_LIMITS).await;
-    assert!(matches!(replacing, Err(Error::Invalid(_))), "{replacing:?}");
+    assert_matches!(replacing, Err(Error::Invalid(_)));
     limited.heal().await.unwrap();
     assert_eq!(server.resource_limits(), original);
     drop(container.limit(LOW_LIMITS).await.unwrap());

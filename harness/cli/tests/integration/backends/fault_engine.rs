@@ -1,6 +1,7 @@
 //! Tests the fault engine with real helper processes and links, and a fake system.
 
 use std::{
+    assert_matches,
     collections::{BTreeMap, BTreeSet},
     net::{SocketAddr, TcpListener},
     path::Path,
@@ -386,7 +387,7 @@ pub(super) async fn overlapping_node_faults_all_heal() {
     it.install("3-freeze", "freeze: { node: n1 }").await;
     it.install("4-kill", "kill: { node: n1 }").await;
     let duplicate = with_timeout(it.engine.inject("4-kill", &spec("kill: { node: n3 }"))).await;
-    assert!(matches!(duplicate, Err(FaultError::AlreadyActive(_))));
+    assert_matches!(duplicate, Err(FaultError::AlreadyActive(_)));
     it.heal("3-freeze").await;
     it.heal("4-kill").await;
     assert_eq!(it.running(), NODES);
@@ -408,7 +409,7 @@ pub(super) async fn stop_needs_a_heal_and_a_failed_restart_leaves_nothing_to_und
     // Occupy the node's port so that it cannot start.
     let _occupied = TcpListener::bind(it.system.specs["n1"].listens[0]).unwrap();
     let healed = with_timeout(it.engine.heal("3-kill")).await;
-    assert!(matches!(healed, Err(FaultError::NotReady(_))), "{healed:?}");
+    assert_matches!(healed, Err(FaultError::NotReady(_)));
     assert_eq!(it.changes("3-kill"), "requested, installed, heal requested");
     assert_eq!(it.outstanding(), [0, 0]);
 }

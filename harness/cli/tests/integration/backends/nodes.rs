@@ -1,5 +1,7 @@
 //! Node tests for every backend: start, freeze, resume, kill, restart and resource limits.
 
+use std::assert_matches;
+
 use firedrill::{
     backend::{BackendError, Capability, NodeLimits, NodeSignal},
     history::ProcessChange,
@@ -22,14 +24,9 @@ fn assert_resource_attributes(pid: u32) {
     let mut variables = environment.split('\0');
     let attributes = variables.find_map(|it| it.strip_prefix("OTEL_RESOURCE_ATTRIBUTES="));
     let attributes: Vec<&str> = attributes.unwrap().split(',').collect();
-    assert!(
-        matches!(
-            attributes[..],
+    assert_matches!(attributes[..],
             ["firedrill.system=mine", "service.instance.id=n1", run, "firedrill.scenario=test"]
-                if run.starts_with("firedrill.run.id=")
-        ),
-        "{attributes:?}"
-    );
+                if run.starts_with("firedrill.run.id="));
 }
 
 pub(super) async fn node_starts_freezes_resumes_dies_and_restarts(backend: &str) {
@@ -50,7 +47,7 @@ pub(super) async fn node_starts_freezes_resumes_dies_and_restarts(backend: &str)
     assert!(started.ready >= started.at);
     assert_eq!(Vec::from_iter(backend.running()), n1);
     let twice = backend.start(&spec).await;
-    assert!(matches!(twice, Err(BackendError::AlreadyRunning(_))));
+    assert_matches!(twice, Err(BackendError::AlreadyRunning(_)));
 
     for _ in 0..2 {
         // Freezing is idempotent.
@@ -72,7 +69,7 @@ pub(super) async fn node_starts_freezes_resumes_dies_and_restarts(backend: &str)
     connected.unwrap();
     let report = backend.tear_down().await.unwrap();
     assert_eq!((report.stopped, report.left), (n1.to_vec(), vec![]));
-    assert!(matches!(backend.start(&spec).await, Err(BackendError::Closed)));
+    assert_matches!(backend.start(&spec).await, Err(BackendError::Closed));
 
     let changes = std::iter::from_fn(|| events.try_recv().ok()).map(|event| match event.change {
         ProcessChange::Started => "started",
@@ -117,7 +114,7 @@ pub(super) async fn multi_node_kill_is_all_or_nothing(backend: &str) {
     }
     let with_unknown = ["n1", "n9"].map(str::to_owned);
     let error = rig.backend.signal(&with_unknown, NodeSignal::Kill).await.unwrap_err();
-    assert!(matches!(error, BackendError::UnknownNode(name) if name == "n9"));
+    assert_matches!(error, BackendError::UnknownNode(name) if name == "n9");
     assert_eq!(rig.backend.running().len(), 2);
 
     let all = rig.backend.signal(&names, NodeSignal::PowerLoss).await.unwrap();

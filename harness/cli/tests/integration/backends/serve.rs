@@ -1,6 +1,7 @@
 //! Tests the controller's gRPC API from a local client.
 
 use std::{
+    assert_matches,
     io::{BufRead as _, BufReader},
     os::unix::fs::PermissionsExt as _,
     path::PathBuf,
@@ -256,7 +257,7 @@ pub(super) async fn run_can_be_started_watched_faulted_and_aborted() {
     ok(controller.abort_run(AbortRunRequest { run: run.clone() }).await);
     let rest = events_until(&mut events, ended).await;
     assert!(rest.iter().any(fault_is(&active, FaultState::Healed)), "{rest:#?}");
-    assert!(matches!(&rest[..], [.., Event::Ended(end)] if end.exit_code == 130));
+    assert_matches!(&rest[..], [.., Event::Ended(end)] if end.exit_code == 130);
     let last = ok(controller.get_run(GetRunRequest { run: run.clone() }).await);
     assert_eq!((last.state(), last.result.unwrap().exit_code), (RunState::Aborted, 130));
     let late = server.inject(&run, "freeze: all", 1000).await;

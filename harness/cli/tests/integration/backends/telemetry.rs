@@ -1,6 +1,7 @@
 //! Tests what a collector receives from the command, and that a bad collector changes nothing else.
 
 use std::{
+    assert_matches,
     collections::BTreeSet,
     convert::Infallible,
     net::SocketAddr,
@@ -172,7 +173,7 @@ pub(super) fn bad_collector_costs_one_warning_and_not_the_verdict() {
         let mut command = bench.command(&Scenario::new(serde_json::json!([])).to_string(), &[]);
         let text = Run::of(bench, &command.env(ENDPOINT, endpoint).output().unwrap(), 0, &[]).text;
         let warnings = Vec::from_iter(text.lines().filter(|line| line.contains("warning: telemetry")));
-        assert!(matches!(warnings[..], [line] if line.contains(cause)), "{text}");
+        assert_matches!(warnings[..], [line] if line.contains(cause), "{text}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests recording and reading of complete, truncated and invalid histories.
 
-use std::{collections::BTreeMap, ops::ControlFlow, path::Path, sync::Arc};
+use std::{assert_matches, collections::BTreeMap, ops::ControlFlow, path::Path, sync::Arc};
 
 use proptest::{collection::vec, option, prelude::*};
 
@@ -695,10 +695,10 @@ fn existing_file_is_never_overwritten() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let path = dir.path().join(FILE_NAME);
     write(&path, &[note(1)]);
-    assert!(matches!(
+    assert_matches!(
         Recorder::create(&path, header(), RecorderLimits::default()),
         Err(HistoryError::Io { .. })
-    ));
+    );
     assert_eq!(read(&path).expect("readable").events, [note(1)]);
 }
 

@@ -40,7 +40,7 @@ async fn new_repeated_and_concurrent_sign_ups_are_verified() {
     let at_once = tries.values().filter(|ops| {
         let mut scheduled: Vec<Nanos> = ops.iter().filter(loaded).map(|op| op.intended).collect();
         scheduled.sort_unstable();
-        scheduled.windows(2).any(|two| two[0] == two[1])
+        scheduled.array_windows().any(|[a, b]| a == b)
     });
     assert!(at_once.count() > 5, "too few concurrent sign-ups");
     for (phone, ops) in &tries {

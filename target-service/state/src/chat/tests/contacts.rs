@@ -1,5 +1,7 @@
 //! Tests of contact matching and of the origin recorded for each contact.
 
+use std::assert_matches;
+
 use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, ContactProbe, ImportContactsCommand, ImportContactsResponse, OutboxItem,
     command::Command as Kind,
@@ -87,20 +89,17 @@ fn imports_are_bounded_and_need_a_session() {
     let ann = person(&mut shard, ANN);
     let many: Vec<String> = (0..=IMPORT_MAX).map(|n| format!("88{n:05}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    assert!(matches!(shard.refused(import(ann, &many)), Refused::TooMany { .. }));
+    assert_matches!(shard.refused(import(ann, &many)), Refused::TooMany { .. });
     for part in 0..10 {
         let phones: Vec<String> = (0..IMPORT_MAX).map(|n| format!("9{part}{n:05}")).collect();
         let phones: Vec<&str> = phones.iter().map(String::as_str).collect();
-        assert!(matches!(
+        assert_matches!(
             shard.run(import(ann, &phones)),
             Reply::Imported(ImportContactsResponse { added: 500, .. })
-        ));
+        );
     }
     let full = shard.run(import(ann, &[BOB]));
-    assert!(
-        matches!(full, Reply::Refused(Refused::Full { max: 5000, .. })),
-        "{full:?}"
-    );
+    assert_matches!(full, Reply::Refused(Refused::Full { max: 5000, .. }));
     assert_eq!(shard.refused(import(ann, &["nonsense"])), Refused::PhoneInvalid);
     let ended = shard.run(import((ann.0, ann.1 + 1), &[BOB]));
     assert_eq!(ended, Reply::Refused(Refused::SessionEnded { session: ann.1 + 1 }));

@@ -1,6 +1,6 @@
 //! Tests of crashes between checkpoints, snapshots and corrupt input.
 
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 use super::{
     model::Driver,
@@ -129,12 +129,9 @@ fn corrupt_or_mismatched_snapshot_changes_nothing() {
     assert!(machine.install(61, 1, &snapshot).is_err(), "another index");
     assert!(machine.install(60, 2, &snapshot).is_err(), "another term");
     let elsewhere = Machine::open(memory(), 0, 2).unwrap().snapshot().unwrap();
-    assert!(matches!(
-        machine.install(0, 0, &elsewhere),
-        Err(ChatError::Mismatch { .. })
-    ));
+    assert_matches!(machine.install(0, 0, &elsewhere), Err(ChatError::Mismatch { .. }));
     let older = applied_in_one(&log[..5]).snapshot().unwrap();
-    assert!(matches!(machine.install(5, 1, &older), Err(ChatError::Snapshot { .. })));
+    assert_matches!(machine.install(5, 1, &older), Err(ChatError::Snapshot { .. }));
     assert_eq!(machine.digest().unwrap(), before);
     machine.install(60, 1, &snapshot).unwrap();
     assert_ne!(machine.digest().unwrap(), before);
@@ -146,7 +143,7 @@ fn database_of_another_shard_is_rejected() {
     drop(Machine::open(database(&disk), 1, 4).unwrap());
     for (shard, shards) in [(0, 4), (1, 5)] {
         let error = Machine::open(database(&disk), shard, shards).unwrap_err();
-        assert!(matches!(error, ChatError::Mismatch { .. }), "{error}");
+        assert_matches!(error, ChatError::Mismatch { .. });
     }
     assert_eq!(Machine::open(database(&disk), 1, 4).unwrap().shard(), 1);
 }

@@ -1,5 +1,7 @@
 //! One example for each of the state machine's rules.
 
+use std::assert_matches;
+
 use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, Caller, HistoryRequest, IssueCodeCommand, OpenSessionResponse, OutboxItem, SendResponse,
     SignUpCommand, SignUpResponse, command::Command as Kind,
@@ -200,16 +202,14 @@ fn replaced_session_ends_before_new_one_is_used() {
         let new = (ann.0, 1, shard.session(ann.0, 1, 2));
         let ended = Refused::SessionEnded { session: ann.2 };
         let again = shard.run(send(ann, bob.0, 1, "a"));
-        assert!(
-            matches!(again, Reply::Sent(SendResponse { repeated: true, .. })),
+        assert_matches!(
+            again,
+            Reply::Sent(SendResponse { repeated: true, .. }),
             "a retry still gets the original reply"
         );
         let reply = shard.run(send(ann, bob.0, 2, "b"));
         match version {
-            1 => assert!(
-                matches!(reply, Reply::Sent(_)),
-                "valid until the new session is used: {reply:?}"
-            ),
+            1 => assert_matches!(reply, Reply::Sent(_), "valid until the new session is used: {reply:?}"),
             _ => assert_eq!(reply, Reply::Refused(ended)),
         }
         let read = |session| HistoryRequest {
@@ -251,10 +251,7 @@ fn min_and_max_client_ids_are_accepted_once() {
         shard.run(send(ann, bob.0, id, "a"));
         shard.time_ms += 1000;
         let again = shard.run(send(ann, bob.0, id, "a"));
-        assert!(
-            matches!(again, Reply::Refused(Refused::ClientIdExpired { client_id, .. }) if client_id == id),
-            "{again:?}"
-        );
+        assert_matches!(again, Reply::Refused(Refused::ClientIdExpired { client_id, .. }) if client_id == id);
         assert_eq!(shard.machine.counts().messages, 1);
     }
 }
@@ -288,7 +285,7 @@ fn code_is_valid_after_long_idle_period() {
                 Reply::Refused(Refused::WrongCode),
                 "log time catches up in steps"
             ),
-            _ => assert!(matches!(reply, Reply::SignedUp(_)), "{reply:?}"),
+            _ => assert_matches!(reply, Reply::SignedUp(_)),
         }
     }
 }
@@ -315,17 +312,11 @@ fn code_survives_log_time_catch_up_then_expires() {
             assert_eq!(reply, wrong, "version 1 uses log time only");
             continue;
         }
-        assert!(
-            matches!(reply, Reply::SignedUp(SignUpResponse { created: true, .. })),
-            "{reply:?}"
-        );
+        assert_matches!(reply, Reply::SignedUp(SignUpResponse { created: true, .. }));
         assert_eq!(shard.run(sign_up(issued + 10 * MINUTE_MS + 1)), wrong, "expired");
         // The next leader's clock is days behind.
         let reply = shard.run(sign_up(0));
-        assert!(
-            matches!(reply, Reply::SignedUp(SignUpResponse { created: false, .. })),
-            "{reply:?}"
-        );
+        assert_matches!(reply, Reply::SignedUp(SignUpResponse { created: false, .. }));
         shard.time_ms += 600 * MINUTE_MS;
         assert_eq!(shard.run(sign_up(0)), wrong, "the code expires eventually");
     }
@@ -437,10 +428,10 @@ fn messages_are_kept_for_first_device() {
         (2, 1)
     );
     let opened = shard.apply(open(bob, 4, 1));
-    assert!(matches!(
+    assert_matches!(
         opened.outcomes[0].reply,
         Reply::Opened(OpenSessionResponse { last_sequence: 2, .. })
-    ));
+    );
     assert_eq!(opened.delivered, [bob].into());
     shard.pump();
     let all = [(1, 1, b"a".to_vec()), (2, 2, b"b".to_vec()), (3, 3, b"c".to_vec())];
@@ -455,11 +446,11 @@ fn full_log_blocks_outbox_until_acknowledged() {
     let (mut shard, ann, bob) = pair(|settings| settings.stream_max = 1);
     shard.run(send(ann, bob.0, 1, "a"));
     shard.run(send(ann, bob.0, 2, "b"));
-    assert!(matches!(shard.pump(), Reply::Accepted { through: 1, .. }));
+    assert_matches!(shard.pump(), Reply::Accepted { through: 1, .. });
     shard.run(acknowledge(bob, 1));
-    assert!(matches!(shard.pump(), Reply::Accepted { through: 1, .. }));
+    assert_matches!(shard.pump(), Reply::Accepted { through: 1, .. });
     shard.run(acknowledge(ann, 1));
-    assert!(matches!(shard.pump(), Reply::Accepted { through: 2, .. }));
+    assert_matches!(shard.pump(), Reply::Accepted { through: 2, .. });
     assert_eq!(shard.deliveries(bob.0, 1), [(2, 2, b"b".to_vec())]);
 }
 
@@ -467,10 +458,7 @@ fn full_log_blocks_outbox_until_acknowledged() {
 fn full_outbox_rejects_sends() {
     let (mut shard, ann, bob) = pair(|settings| settings.outbox_max = 1);
     shard.run(send(ann, bob.0, 1, "a"));
-    assert!(matches!(
-        shard.refused(send(ann, bob.0, 2, "b")),
-        Refused::Full { max: 1, .. }
-    ));
+    assert_matches!(shard.refused(send(ann, bob.0, 2, "b")), Refused::Full { max: 1, .. });
     shard.pump();
     assert_eq!(shard.sent(send(ann, bob.0, 2, "b")).0, 2);
 }
@@ -482,7 +470,7 @@ fn dead_letters_are_counted_and_do_not_block() {
     shard.run(send(ann, unknown_user, 1, "a"));
     shard.run(send(ann, unknown_user, 2, "b"));
     shard.run(send(ann, bob.0, 3, "c"));
-    assert!(matches!(shard.pump(), Reply::Accepted { through: 3, .. }));
+    assert_matches!(shard.pump(), Reply::Accepted { through: 3, .. });
     assert_eq!(shard.machine.counts().dead_letters, 2);
     assert_eq!(shard.deliveries(bob.0, 1), [(1, 3, b"c".to_vec())]);
 }
@@ -513,7 +501,7 @@ fn outbox_is_accepted_in_order_once_without_gaps() {
     assert_eq!(accept(0, &[1, 2]), through(2));
     assert_eq!(accept(0, &[1, 2, 3, 5]), through(3));
     assert_eq!(accept(0, &[]), through(3));
-    assert!(matches!(accept(1, &[1]), Reply::Refused(Refused::Malformed { .. })));
+    assert_matches!(accept(1, &[1]), Reply::Refused(Refused::Malformed { .. }));
     let sequences: Vec<u64> = shard.deliveries(bob.0, 1).iter().map(|it| it.1).collect();
     assert_eq!(sequences, [1, 2, 3]);
     assert_eq!(shard.machine.accepted_through(0).unwrap(), 3);
@@ -601,10 +589,7 @@ fn each_destination_shard_has_its_own_outbox() {
     for (n, &to) in users.iter().enumerate().skip(1) {
         let home = ids::owner(ids::conversation_id(sender, to), shards) as usize;
         let reply = homes[home].run(send((sender, 1, session), to, n as u64, "x"));
-        assert!(
-            matches!(reply, Reply::Sent(SendResponse { position: 1, .. })),
-            "{reply:?}"
-        );
+        assert_matches!(reply, Reply::Sent(SendResponse { position: 1, .. }));
         let wrong = (home + 1) % shards as usize;
         let reply = homes[wrong].run(send((sender, 1, session), to, n as u64, "x"));
         assert_eq!(reply, Reply::Refused(Refused::Misrouted { owner: home as u32 }));
@@ -635,7 +620,7 @@ fn each_destination_shard_has_its_own_outbox() {
 fn outbox_cannot_be_trimmed_past_its_end() {
     let (mut shard, ann, bob) = pair(|_| {});
     shard.run(send(ann, bob.0, 1, "a"));
-    assert!(matches!(shard.refused(trim(0, 2)), Refused::Malformed { .. }));
+    assert_matches!(shard.refused(trim(0, 2)), Refused::Malformed { .. });
     let done = Reply::Trimmed {
         to_shard: 0,
         through: 1,
@@ -658,16 +643,13 @@ fn out_of_order_batch_changes_nothing() {
         .machine
         .apply(&[good.clone(), Committed::empty(3, 1)])
         .unwrap_err();
-    assert!(
-        matches!(
-            error,
-            ChatError::OutOfOrder {
-                index: 3,
-                applied: 1,
-                ..
-            }
-        ),
-        "{error}"
+    assert_matches!(
+        error,
+        ChatError::OutOfOrder {
+            index: 3,
+            applied: 1,
+            ..
+        }
     );
     assert_eq!(shard.machine.digest().unwrap(), before);
     assert_eq!(shard.machine.applied(), (0, 0));
@@ -685,7 +667,7 @@ fn out_of_order_batch_changes_nothing() {
 fn undecodable_entry_differs_from_empty_entry() {
     assert_eq!(Committed::decode(4, 2, &[]).unwrap(), Committed::empty(4, 2));
     let error = Committed::decode(4, 2, &[0xff; 3]).unwrap_err();
-    assert!(matches!(error, ChatError::Undecodable { index: 4, .. }), "{error}");
+    assert_matches!(error, ChatError::Undecodable { index: 4, .. });
     let mut shard = Shard::alone();
     let unknown = Committed {
         index: 1,
@@ -693,18 +675,12 @@ fn undecodable_entry_differs_from_empty_entry() {
         command: Some(Default::default()),
     };
     let applied = shard.machine.apply(&[unknown]).unwrap();
-    assert!(matches!(
-        applied.outcomes[0].reply,
-        Reply::Refused(Refused::Malformed { .. })
-    ));
+    assert_matches!(applied.outcomes[0].reply, Reply::Refused(Refused::Malformed { .. }));
 }
 
 #[test]
 fn invalid_shard_number_is_rejected() {
     for (shard, shards) in [(0, 0), (2, 2), (0, ids::SHARDS_MAX + 1)] {
-        assert!(matches!(
-            Machine::open(memory(), shard, shards),
-            Err(ChatError::Mismatch { .. })
-        ));
+        assert_matches!(Machine::open(memory(), shard, shards), Err(ChatError::Mismatch { .. }));
     }
 }

@@ -1,5 +1,7 @@
 //! Tests that a full user log does not block anyone else.
 
+use std::assert_matches;
+
 use firedrill_proto::chat::v1::{AcceptOutboxCommand, OpenSessionResponse, command::Command as Kind};
 
 use super::{
@@ -77,7 +79,7 @@ fn absent_member_does_not_block_group() {
     let mut left_behind = false;
     for client_id in 2..=40 {
         let reply = shard.run(send_to_group(ann, conversation, client_id, ""));
-        assert!(matches!(reply, Reply::Sent(_)), "{reply:?}");
+        assert_matches!(reply, Reply::Sent(_));
         let after = shard.machine.accepted_through(0).unwrap();
         let items = shard.machine.outbox_pending(0, after, 10).unwrap();
         let accept = AcceptOutboxCommand { from_shard: 0, items };

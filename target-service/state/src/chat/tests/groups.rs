@@ -1,5 +1,7 @@
 //! Tests of groups, receipts and the conversation list.
 
+use std::assert_matches;
+
 use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, Caller, ChangeGroupResponse,
     GroupChangeKind::{self, GroupAdd, GroupCreate, GroupJoin, GroupLeave, GroupRemove},
@@ -183,7 +185,7 @@ fn only_participants_read_direct_conversation() {
     assert_eq!(Err(refused), not_member(0));
     let ended = (ann.0, ann.1, ann.2 - 1);
     let refused = history(&shard, ended, conversation).unwrap_err();
-    assert!(matches!(refused, Refused::SessionEnded { .. }), "{refused:?}");
+    assert_matches!(refused, Refused::SessionEnded { .. });
 }
 
 #[test]
@@ -228,7 +230,7 @@ fn changes_are_idempotent_and_respect_size_limit() {
     assert_eq!(after.members.len() + 1, before.members.len());
     assert!(after.members.iter().all(|it| it.user != carl.0));
     let large = shard.change(change(ann, 6, GroupAdd, group, &vec![1; 201]));
-    assert!(matches!(large, Reply::Refused(Refused::TooMany { .. })));
+    assert_matches!(large, Reply::Refused(Refused::TooMany { .. }));
     let nothing = shard.change(change(ann, 7, GroupAdd, group, &[ann.0]));
     let changed = expect_changed(&nothing);
     assert_eq!((changed.position, changed.repeated), (3, false));
@@ -374,10 +376,7 @@ fn receipts_are_monotonic_bounded_and_propagated() {
     );
     assert_eq!(entry_summaries(&shard, bob).len(), 5, "once");
     let stranger = (ids::user_id(4, 4), 1, 1);
-    assert!(matches!(
-        shard.run(receipt(stranger, conversation, 1, 1)),
-        Reply::Refused(_)
-    ));
+    assert_matches!(shard.run(receipt(stranger, conversation, 1, 1)), Reply::Refused(_));
     let audit = shard.machine.audit(conversation, 0, 1).unwrap();
     let marks: Vec<_> = audit
         .members

@@ -1,6 +1,9 @@
 //! Property tests: random commands checked against a reference model, and the same log applied in different batches.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    assert_matches,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, OpenSessionResponse, SendResponse, SignUpResponse, command::Command as Kind,
@@ -109,14 +112,11 @@ impl Driver {
         it.stream.extend(pending.unwrap_or_default());
         let fenced = self.model.fenced.contains(&it.session);
         if it.session != 0 && it.nonce == nonce && !fenced {
-            assert!(
-                matches!(reply, Reply::Opened(OpenSessionResponse { session, .. }) if session == it.session),
-                "{reply:?}"
-            );
+            assert_matches!(reply, Reply::Opened(OpenSessionResponse { session, .. }) if session == it.session);
             return;
         }
         if it.old_nonces.contains(&nonce) {
-            assert!(matches!(reply, Reply::Refused(_)), "{reply:?}");
+            assert_matches!(reply, Reply::Refused(_));
             return;
         }
         let Reply::Opened(OpenSessionResponse {
@@ -162,7 +162,7 @@ impl Driver {
         }
         let newest = self.model.newest_session.entry((from, device)).or_default();
         if from == to || self.model.fenced.contains(&session) || session < *newest {
-            assert!(matches!(reply, Reply::Refused(_)), "{reply:?}");
+            assert_matches!(reply, Reply::Refused(_));
             return;
         }
         *newest = session;
@@ -231,7 +231,7 @@ impl Driver {
         let sequence = it.acknowledged + u64::from(ahead);
         let reply = self.shard.run(acknowledge((user, device, it.session), sequence));
         if self.model.fenced.contains(&it.session) {
-            assert!(matches!(reply, Reply::Refused(_)), "{reply:?}");
+            assert_matches!(reply, Reply::Refused(_));
             return;
         }
         it.acknowledged = sequence.min(it.stream.len() as u64);

@@ -1,5 +1,7 @@
 //! Tests of retiring a shard for a cluster move, and of aborting the move.
 
+use std::assert_matches;
+
 use firedrill_proto::chat::v1::{RetireCommand, command::Command as Kind};
 
 use super::support::{Shard, open, send, sign_up};
@@ -15,7 +17,7 @@ fn retire(operation: u64, keep_serving: bool) -> Kind {
 #[test]
 fn retired_shard_is_immutable_until_abort() {
     let mut shard = Shard::alone();
-    assert!(matches!(shard.refused(retire(5, false)), Refused::Malformed { .. }));
+    assert_matches!(shard.refused(retire(5, false)), Refused::Malformed { .. });
     shard.upgrade(2);
     let (a, b) = (shard.user("15550001"), shard.user("15550002"));
     let session = shard.session(a, 1, 1);

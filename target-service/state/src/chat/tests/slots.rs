@@ -1,7 +1,10 @@
 //! Randomized tests of slot handoff: three shards, users sending messages, arbitrary interleavings, and the invariants
 //! that must hold.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    assert_matches,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use firedrill_proto::chat::v1::{
     AcceptOutboxCommand, ChangeGroupResponse, GroupChangeKind, SendResponse, SlotCommand, SlotStage,
@@ -409,16 +412,13 @@ fn moved_client_ids_stay_distinct_from_targets_own() {
     assert_eq!(world.stage(1), SlotStage::TargetOwns);
     for (to, body) in [(to, "a"), (other, "b")] {
         let again = answer(&mut world, to, body);
-        assert!(
-            matches!(
-                again,
-                Reply::Sent(SendResponse {
-                    position: 1,
-                    repeated: true,
-                    ..
-                })
-            ),
-            "{again:?}"
+        assert_matches!(
+            again,
+            Reply::Sent(SendResponse {
+                position: 1,
+                repeated: true,
+                ..
+            })
         );
     }
     let reused = answer(&mut world, to, "c");
@@ -541,15 +541,12 @@ fn group_moves_with_members_and_removal_list() {
     let again = world
         .run_on_all(&change(20_001, GroupChangeKind::GroupRemove, &[eve.0]))
         .unwrap();
-    assert!(
-        matches!(
-            again,
-            Reply::GroupChanged(ChangeGroupResponse {
-                position: 3,
-                repeated: true,
-                ..
-            })
-        ),
-        "{again:?}"
+    assert_matches!(
+        again,
+        Reply::GroupChanged(ChangeGroupResponse {
+            position: 3,
+            repeated: true,
+            ..
+        })
     );
 }

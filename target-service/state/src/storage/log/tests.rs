@@ -1,6 +1,6 @@
 //! Tests of the log against a model, power loss and bit rot.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{assert_matches, collections::BTreeMap, sync::Arc};
 
 use firedrill_proto::chat::v1::{ConfState, HardState, LogEntry};
 use proptest::prelude::*;
@@ -102,14 +102,14 @@ fn invalid_batch_is_rejected_atomically() {
         let mut batch = WriteBatch::default();
         batch.hard_state(0, state(9, 0));
         batch.entries(1, bad);
-        assert!(matches!(log.append(batch), Err(StorageError::Misuse { shard: 1, .. })));
+        assert_matches!(log.append(batch), Err(StorageError::Misuse { shard: 1, .. }));
         assert_eq!(
             log.shard(0).initial_state().0.term,
             0,
             "nothing of the batch was appended"
         );
     }
-    assert!(matches!(log.release(1, 4), Err(StorageError::Misuse { .. })));
+    assert_matches!(log.release(1, 4), Err(StorageError::Misuse { .. }));
     append(&mut log, 1, 4..5, 1);
 }
 
@@ -212,7 +212,7 @@ fn failed_write_or_sync_is_permanent() {
         } else {
             disk.fail_next_write("log/");
         }
-        assert!(matches!(log.sync(), Err(StorageError::Fatal { .. })));
+        assert_matches!(log.sync(), Err(StorageError::Fatal { .. }));
         for again in [
             log.sync(),
             log.flush(),

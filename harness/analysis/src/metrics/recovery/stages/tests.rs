@@ -1,4 +1,4 @@
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use firedrill_core::{
     base::Nanos,
@@ -73,7 +73,7 @@ fn stages(lines: &[(u64, LogMilestone)]) -> Vec<(&'static str, f64)> {
 fn queue_that_is_worked_off_is_a_backlog_but_a_constant_delay_is_not() {
     let queue = stages_of(Effect::Queue, &[(7000, Election)]);
     assert_eq!(queue[0], ("failover", 20.0));
-    assert!(matches!(queue[1], ("backlog", 35.0..=40.0)), "{queue:?}");
+    assert_matches!(queue[1], ("backlog", 35.0..=40.0));
     let delay = stages_of(Effect::Slow(350.0), &[(7000, Election)]);
     assert!(delay.iter().all(|it| it.0 != "backlog"), "{delay:?}");
 }
