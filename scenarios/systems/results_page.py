@@ -57,7 +57,8 @@ from the preset:
 
 Users send 100 messages a second, or 20 before the surge. Each replay closes their connections, and they log in again without a limit on
 the rate. The last column is the longest time from a heal until 99% of the sessions were back. It is 0 if they were back before an
-overlapping fault or a restart had ended.""",
+overlapping fault or a restart had ended. A session sends only about once in 10 s, so the longest gap can have a wide
+error bound.""",
     "independent": """Comparison with independent clients
 
 While the leader is killed, `etcdctl`, `valkey-cli`, `psql`, nats-py, pika or pymongo writes in a loop beside the load. On ejabberd and
