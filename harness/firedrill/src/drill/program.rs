@@ -12,7 +12,7 @@ pub(super) const SEED: &str = "FIREDRILL_SEED";
 const NAME_MAX: usize = 64;
 
 /// Returns the executable for embedded nodes, or `None` for the current one. Tries `requested`, the environment, the
-/// current executable, a `firedrill` in its directory or the parent directory, and `PATH`, in that order.
+/// current executable, a `firedrill` [near it](nearby_dirs), and `PATH`, in that order.
 pub(super) fn for_nodes(requested: Option<PathBuf>) -> Result<Option<PathBuf>> {
     if let Some(program) = requested.or_else(|| std::env::var_os(PROGRAM).map(PathBuf::from)) {
         return Ok(Some(program));
@@ -22,9 +22,8 @@ pub(super) fn for_nodes(requested: Option<PathBuf>) -> Result<Option<PathBuf>> {
     }
     let current_exe = std::env::current_exe()
         .map_err(|error| Error::Harness(format!("failed to locate the current executable: {error}")))?;
-    let nearby: Vec<PathBuf> = current_exe.ancestors().skip(1).take(2).map(Path::to_owned).collect();
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut dirs = nearby.into_iter().chain(std::env::split_paths(&path));
+    let mut dirs = nearby_dirs(&current_exe).chain(std::env::split_paths(&path));
     let found = dirs.find_map(|dir| Some(dir.join("firedrill")).filter(|program| program.is_file()));
     found.map(Some).ok_or_else(|| {
         Error::Missing(format!(
@@ -32,6 +31,14 @@ pub(super) fn for_nodes(requested: Option<PathBuf>) -> Result<Option<PathBuf>> {
              `Builder::program` or {PROGRAM}, or call `firedrill::run_node` first in `main`"
         ))
     })
+}
+
+/// Returns the directory of `program`, its parent, and for a test the directory of Cargo's binaries.
+fn nearby_dirs(program: &Path) -> impl Iterator<Item = PathBuf> {
+    // Cargo builds a test in `target/debug/build/PACKAGE/HASH/out`.
+    let build = program.ancestors().nth(4).filter(|dir| dir.ends_with("build"));
+    let binaries = build.and_then(Path::parent);
+    program.ancestors().skip(1).take(2).chain(binaries).map(Path::to_owned)
 }
 
 /// Returns the drill's name and, inside a test, the test's name. Tests are identified by their thread name; otherwise
