@@ -14,6 +14,8 @@ fn bytes_in(disk: &SimDisk, dir: &str) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn disk_usage_is_bounded_with_a_dead_follower() {
     const SEGMENT: u64 = 4 << 10;
+    // A new database is small, and grows in steps until it reuses its pages.
+    const WARM_UP: u32 = 20;
     let mut cluster = Cluster::start(3, 3, |config| {
         config.retention.checkpoint_every = 40;
         config.retention.keep_behind = 20;
@@ -24,7 +26,7 @@ async fn disk_usage_is_bounded_with_a_dead_follower() {
     let dead = 1 + cluster.leader(shard).await % 3;
     cluster.crash(dead, true);
     let mut state = BTreeMap::new();
-    for round in 0..40 {
+    for round in 0..300 {
         cluster.send_all(&a, &b, 1..=50).await;
         for node in cluster.nodes() {
             let (disk, held) = (&cluster.disks[&node], cluster.shard(node, shard).await.unwrap());
@@ -34,11 +36,11 @@ async fn disk_usage_is_bounded_with_a_dead_follower() {
             assert!(log < 32 * SEGMENT, "node {node}, round {round}: {log} bytes of log");
             let bytes = bytes_in(disk, "state");
             let early = *state.entry(node).or_insert(bytes);
-            if round == 5 {
+            if round == WARM_UP {
                 state.insert(node, bytes);
             }
             assert!(
-                round <= 5 || bytes <= early,
+                round <= WARM_UP || bytes <= early,
                 "node {node}, round {round}: {early} to {bytes} bytes"
             );
         }
