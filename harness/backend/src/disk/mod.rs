@@ -57,7 +57,11 @@ mod power;
 mod serve;
 #[cfg(not(feature = "fuse"))]
 mod serve {
-    use std::{io, path::Path, sync::Arc};
+    use std::{
+        io,
+        path::Path,
+        sync::{Arc, mpsc::SyncSender},
+    };
 
     #[derive(Debug)]
     pub(super) struct BackgroundSession;
@@ -67,6 +71,7 @@ mod serve {
         _: Arc<super::DiskFaults>,
         _: &Path,
         _: String,
+        _: SyncSender<()>,
     ) -> io::Result<BackgroundSession> {
         Err(io::Error::other(
             "this build has no volatile disks; enable the `fuse` feature",

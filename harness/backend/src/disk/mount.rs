@@ -6,7 +6,10 @@ use std::{
     os::unix::ffi::OsStringExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::Arc,
+    sync::{
+        Arc,
+        mpsc::{Receiver, sync_channel},
+    },
     time::Duration,
 };
 
@@ -33,6 +36,9 @@ const FUSE_DEVICE: &str = "/dev/fuse";
 /// Mount helpers for non-root users, newest first.
 const HELPERS: [&str; 2] = ["fusermount3", "fusermount"];
 
+/// Maximum wait for the server threads to exit after an unmount.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Specification of a node's disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskSpec {
@@ -52,6 +58,8 @@ pub struct MountedDisk {
     disk: Arc<Disk>,
     at: PathBuf,
     session: Option<BackgroundSession>,
+    /// Signalled when the server has shut down.
+    ended: Receiver<()>,
 }
 
 impl MountedDisk {
@@ -73,11 +81,13 @@ impl MountedDisk {
             volatile.writeback = spec.writeback;
         }
         let disk = Disk::new(volatile);
-        let session = spawn(Arc::clone(&disk), faults, &spec.mount, format!("{SOURCE}{run}"))?;
+        let (end, ended) = sync_channel(1);
+        let session = spawn(Arc::clone(&disk), faults, &spec.mount, format!("{SOURCE}{run}"), end)?;
         Ok(Self {
             disk,
             at: spec.mount.clone(),
             session: Some(session),
+            ended,
         })
     }
 
@@ -102,7 +112,9 @@ impl MountedDisk {
         let gone = unmount(&self.at);
         // Nodes in mount namespaces hold copies of the mount. Removing the empty mount point detaches those too.
         let _ = fs::remove_dir(&self.at).and_then(|()| fs::create_dir(&self.at));
-        // Waits up to 5 s for the server threads, which go on while a process has a file open on the disk.
+        // Unmounting ends the server threads, unless a process still has a file open on the disk. Dropping
+        // the session would not wait for that file.
+        let _ = self.ended.recv_timeout(SHUTDOWN_TIMEOUT);
         drop(session);
         gone
     }

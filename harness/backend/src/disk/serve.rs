@@ -9,6 +9,7 @@ use std::{
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
+        mpsc::SyncSender,
     },
     time::{Duration, SystemTime},
 };
@@ -47,6 +48,8 @@ pub(super) struct Server {
     /// Snapshots of the directories being read, by handle.
     listings: Mutex<BTreeMap<u64, Vec<Entry>>>,
     handles: AtomicU64,
+    /// Signalled when the file system is destroyed.
+    end: SyncSender<()>,
 }
 
 type Entry = (Ino, FileType, OsString);
@@ -57,12 +60,13 @@ pub(super) use fuser::BackgroundSession;
 /// Requests served concurrently, so that a slow fsync does not block reads.
 const THREADS: usize = 4;
 
-/// Mounts `disk` at `at` and serves it on background threads.
+/// Mounts `disk` at `at` and serves it on background threads. `end` is signalled when they stop.
 pub(super) fn spawn(
     disk: Arc<Disk>,
     faults: Arc<DiskFaults>,
     at: &std::path::Path,
     source: String,
+    end: SyncSender<()>,
 ) -> std::io::Result<BackgroundSession> {
     use fuser::MountOption;
     let mut config = fuser::Config::default();
@@ -78,17 +82,18 @@ pub(super) fn spawn(
     if nix::unistd::geteuid().is_root() {
         config.acl = fuser::SessionACL::All;
     }
-    let server = Server::new(disk, faults);
+    let server = Server::new(disk, faults, end);
     fuser::Session::new(server, at, &config)?.spawn()
 }
 
 impl Server {
-    pub(super) const fn new(disk: Arc<Disk>, faults: Arc<DiskFaults>) -> Self {
+    pub(super) const fn new(disk: Arc<Disk>, faults: Arc<DiskFaults>, end: SyncSender<()>) -> Self {
         Self {
             disk,
             faults,
             listings: Mutex::new(BTreeMap::new()),
             handles: AtomicU64::new(1),
+            end,
         }
     }
 
@@ -236,6 +241,11 @@ impl Filesystem for Server {
         // Reads are background requests, of which the kernel would send only 16 at a time.
         let _ = config.set_max_background(WAITING_MAX);
         Ok(())
+    }
+
+    fn destroy(&self) {
+        // There may be no receiver.
+        let _ = self.end.try_send(());
     }
 
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {

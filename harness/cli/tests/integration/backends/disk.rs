@@ -8,11 +8,13 @@ use std::{
     num::NonZero,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::Path,
+    process::{Command, Stdio},
+    time::Duration,
 };
 
 use firedrill::backend::{
     NodeSignal, NodeSpec,
-    disk::{self, DiskSpec},
+    disk::{self, DiskSpec, MountedDisk},
 };
 use nix::{
     fcntl::{FallocateFlags, Flock, FlockArg, OFlag, fallocate},
@@ -23,6 +25,7 @@ use super::{
     rig::Rig,
     roles::{ROLE, print_line},
 };
+use crate::runner::drill_name;
 
 const PAGE: usize = 4096;
 
@@ -198,7 +201,7 @@ async fn on_disk(rig: &Rig, role: &str) -> NodeSpec {
     spec.disk = Some(DiskSpec {
         mount,
         backing: rig.dir.join("durable"),
-        writeback: std::time::Duration::MAX,
+        writeback: Duration::MAX,
         honour_fsync: true,
     });
     spec
@@ -243,4 +246,26 @@ pub(super) async fn failed_mount_leaves_no_node() {
     assert!(rig.backend.running().is_empty());
     assert_eq!(disk::mounted_by(rig.journal.run()).unwrap().len(), 0);
     assert_eq!(rig.journal.on_disk().unwrap().outstanding, []);
+}
+
+pub(super) async fn unmount_waits_for_an_open_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let spec = DiskSpec {
+        mount: dir.path().join("mount"),
+        backing: dir.path().join("backing"),
+        honour_fsync: true,
+        writeback: Duration::from_secs(30),
+    };
+    let mounted = MountedDisk::new(&spec, &drill_name()).unwrap();
+    let mut holder = Command::new("sh")
+        .args(["-c", "exec 3>mount/file; echo; sleep 0.5; : >closing"])
+        .current_dir(&dir)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    mounted.unmount().unwrap();
+    let has_waited = dir.path().join("closing").exists();
+    assert!(holder.wait().unwrap().success());
+    assert!(has_waited);
 }

@@ -302,7 +302,10 @@ pub(crate) fn tests() -> Vec<Test> {
         flap_records_one_fault_per_burst_until_healed,
         invalid_and_unfired_faults_leave_no_trace,
         ineffective_network_faults_are_indeterminate);
-    add!([Fuse], disk: power_loss_drops_only_unsynced_data, power_loss_counts_mapped_pages_and_no_write_of_the_start);
+    add!([Fuse], disk:
+        power_loss_drops_only_unsynced_data,
+        power_loss_counts_mapped_pages_and_no_write_of_the_start,
+        unmount_waits_for_an_open_file);
     add!([], disk: failed_mount_leaves_no_node);
     tests
 }
