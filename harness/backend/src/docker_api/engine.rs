@@ -76,7 +76,7 @@ impl Owner {
     }
 }
 
-/// Connects to the engine at `DOCKER_HOST`, or to the local one, and negotiates the API version.
+/// Connects to the engine at `DOCKER_HOST`, or else to that of the Docker context, and negotiates the API version.
 pub(crate) async fn connect(timeout: Duration) -> Result<Docker, Error> {
     let docker = Docker::connect_with_defaults()?.with_timeout(timeout);
     docker.negotiate_version().await
@@ -388,16 +388,12 @@ pub(crate) async fn restore_container(id: &str, frozen: bool, since: Option<&str
     let state = response.state.unwrap_or_default();
     let status = state.status.map(|status| status.to_string()).unwrap_or_default();
     let started_since = since.is_some() && state.started_at.as_deref() != since;
-    let done = match status.as_str() {
+    match status.as_str() {
         "paused" if frozen => docker.unpause_container(id).await,
         "running" | "paused" => Ok(()),
         _ if frozen || started_since => Ok(()),
+        // The guard or another sweep may have started it already.
         _ => docker.start_container(id, None).await.map(drop),
-    };
-    match done {
-        // The guard or another sweep got there first.
-        Err(Error::DockerResponseServerError { status_code: 304, .. }) => Ok(()),
-        done => done,
     }
 }
 

@@ -157,7 +157,7 @@ impl Containers {
                 Ok(handle)
             }
             Err(error) => {
-                // testcontainers leaves a container behind that it created but could not start.
+                // testcontainers removes the container only if it learned its id.
                 engine::remove(&self.docker, &self.owner.name(name)).await;
                 Err(failed(what)(error))
             }
@@ -185,8 +185,8 @@ impl Containers {
     }
 }
 
-/// Checks that testcontainers uses the engine that has `network`. Both follow `DOCKER_HOST`, but testcontainers may be
-/// built to read a file of properties too.
+/// Checks that testcontainers uses the engine that has `network`. Both follow `DOCKER_HOST`, but testcontainers ignores
+/// Docker contexts, and may be built to read a file of properties.
 pub(crate) async fn check_same_engine(network: &str) -> Result<(), BackendError> {
     let docker = docker_client_instance().await;
     let docker = docker.map_err(failed("configure testcontainers"))?;
@@ -194,7 +194,7 @@ pub(crate) async fn check_same_engine(network: &str) -> Result<(), BackendError>
     found.map(drop).map_err(|error| {
         BackendError::Limit(format!(
             "testcontainers does not reach the Docker engine that firedrill uses ({error}); select the engine with \
-             DOCKER_HOST, and remove `tc.host` from ~/.testcontainers.properties"
+             DOCKER_HOST instead of a Docker context, and remove `tc.host` from ~/.testcontainers.properties"
         ))
     })
 }
