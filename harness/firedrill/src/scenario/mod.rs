@@ -29,6 +29,7 @@ mod step;
 mod sweep;
 mod system;
 mod units;
+mod untyped;
 
 pub use error::{Problem, ScenarioError};
 pub use fault_model::{Extent, FaultModel};
@@ -55,6 +56,7 @@ pub use system::{
     BuildSystem, NodeMain, RegisteredSystem, SystemEntry, SystemInfo, SystemKind, SystemSettings, Systems,
 };
 pub use units::Size;
+pub use untyped::untyped;
 
 pub use firedrill_core::{
     base::{Name, RATE_MAX, Rate, UnknownName},

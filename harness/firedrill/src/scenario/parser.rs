@@ -102,11 +102,6 @@ fn check_registered(scenario: &Value) -> Result<(), SettingsError> {
     each("steps", step::check_registered)
 }
 
-/// Parses `text` into an untyped value.
-pub(super) fn untyped(path: &str, text: &str) -> Result<Value, ScenarioError> {
-    serde_saphyr::from_str_with_options(text, options()).map_err(|error| ScenarioError::from_yaml(path, text, &error))
-}
-
 pub(super) fn read_text(path: &Path) -> Result<String, ScenarioError> {
     let name = path.display().to_string();
     let failed = |error: std::io::Error| {

@@ -9,11 +9,12 @@ use super::{
     error::ScenarioError,
     layers::{Source, keep_spelling, merge, read_merged},
     model::{PortableEntry, TimelineEntry, VERSION},
-    parser::{LoadedScenario, read_text, untyped},
+    parser::{LoadedScenario, read_text},
     paths::value_at,
     preset::{self, Preset},
     reader::read,
     rules::Driver,
+    untyped,
 };
 
 /// Why a scenario cannot run on another system.

@@ -14,8 +14,9 @@ use super::{
     layers::{Source, keep_spelling, merge, read_merged},
     locate::locate,
     model::VERSION,
-    parser::{LoadedScenario, options, read_text, untyped},
+    parser::{LoadedScenario, options, read_text},
     rules::Driver,
+    untyped,
 };
 
 static FILES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/presets");

@@ -6,12 +6,8 @@
 use firedrill_core::base::did_you_mean;
 
 use super::{
-    error::ScenarioError,
-    layers::keep_spelling,
-    model::SCALED,
-    parser::{LoadedScenario, untyped},
-    paths::place_at,
-    reader::read,
+    error::ScenarioError, layers::keep_spelling, model::SCALED, parser::LoadedScenario, paths::place_at, reader::read,
+    untyped,
 };
 
 impl LoadedScenario {

@@ -7,9 +7,10 @@ use serde_json::Value;
 use super::{
     error::ScenarioError,
     layers::{Source, keep_spelling, read_merged},
-    parser::{BYTES_MAX, LoadedScenario, decode, parse, read_text, untyped},
+    parser::{BYTES_MAX, LoadedScenario, decode, parse, read_text},
     preset,
     rules::Driver,
+    untyped,
 };
 
 /// Parses the scenario in `text`. `path` is used in error messages.
@@ -85,6 +86,16 @@ mod tests {
             ("command: [web, 1.10], releases: { a: {} }", "1.10", "a"),
             ("command: [web, 0.5], releases: { a: {} }", "0.5", "a"),
             ("command: [web, 7], releases: { 2: {} }", "7", "2"),
+            (
+                "command: [web, 123456789012345678901234567890], releases: { a: {} }",
+                "123456789012345678901234567890",
+                "a",
+            ),
+            (
+                "command: [web, 0xfedcba98765432100], releases: { a: {} }",
+                "0xfedcba98765432100",
+                "a",
+            ),
         ] {
             let text = format!(
                 "version: 2\nname: x\ndescription: X.\nload: [{{ request: {{}}, rate: 1/s }}]\n\

@@ -8,11 +8,12 @@ use super::{
     error::ScenarioError,
     layers::keep_spelling,
     locate::locate,
-    parser::{LoadedScenario, options, untyped},
+    parser::{LoadedScenario, options},
     paths::{Segment, segments},
     preset,
     reader::read,
     rules::Driver,
+    untyped,
 };
 
 /// One value for each path. A value is text as on the command line, such as `200/s`, `3` or `[a, b]`.
