@@ -64,7 +64,7 @@ impl Base {
             None => {
                 let loaded =
                     scenario::system_alone(source).or_else(|error| fail(Exit::Invalid, error.render(colour())))?;
-                let document: Value = serde_saphyr::from_str(&loaded.standalone_text()).or_exit(Exit::Internal)?;
+                let document = scenario::untyped(&loaded.path, &loaded.standalone_text()).or_exit(Exit::Internal)?;
                 (loaded, document)
             }
         };
@@ -89,7 +89,7 @@ impl Base {
         let duration = |ms: f64| json!(HumanDuration::from_millis(ms.round().max(0.0) as u64));
         let faults = results.faults.iter().filter(|it| it.effective_ms.is_some());
         let mut faults = Vec::from_iter(faults.filter_map(|fault| {
-            let step = serde_saphyr::from_str::<Value>(&steps.iter().find(|(id, _)| *id == fault.id)?.1).ok()?;
+            let step = scenario::untyped(&fault.id, &steps.iter().find(|(id, _)| *id == fault.id)?.1).ok()?;
             Some((fault.requested_ms?, fault, step))
         }));
         faults.sort_by(|a, b| a.0.total_cmp(&b.0));
