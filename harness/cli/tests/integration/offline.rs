@@ -44,7 +44,14 @@ pub(super) fn new_writes_a_driver_with_its_scenario_or_neither() {
     std::fs::create_dir(bench.path("a,b")).unwrap();
     let command = "new --driver python --out a,b/x.yaml my-chat";
     assert!(stdout(&bench, command, 0).contains("firedrill run a,b/x.yaml"));
-    assert_eq!(stdout(&bench, "validate a,b/x.yaml", 0), "ok      a,b/x.yaml my-chat\n");
+    // `validate` looks for the scenario's programs without running them, and the host need not have them.
+    for program in ["redis-server", "python3"] {
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_firedrill"), bench.path(program)).unwrap();
+    }
+    let mut validate = bench.firedrill(&["validate", "a,b/x.yaml"]);
+    let validated = validate.env("PATH", bench.path("")).output().unwrap();
+    assert_output(&validated, 0, &[]);
+    assert_eq!(validated.stdout, b"ok      a,b/x.yaml my-chat\n");
     assert!(read("a,b/x.yaml").contains(r#"driver: [python3, "a,b/my_chat_driver.py"]"#));
     assert!(read("a,b/my_chat_driver.py").contains("(firedrill.Driver)"));
 
