@@ -24,7 +24,7 @@ use firedrill::{
     controller::create_test_run_dir,
     drill,
 };
-use libtest_mimic::{Arguments, Failed, Trial};
+use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
@@ -250,12 +250,10 @@ fn part_of(host: Capacity, needs: &[Need]) -> Capacity {
 
 /// Returns a test that is skipped because of `why`, or that fails in CI.
 fn without_tool(name: String, why: String) -> Trial {
-    let kind = format!("skipped: {why}");
-    let trial = Trial::test(name, move || Err(why.into()));
-    match std::env::var_os("CI") {
-        Some(_) => trial,
-        None => trial.with_kind(kind).with_ignored_flag(true),
-    }
+    Trial::ignorable_test(name, move || match std::env::var_os("CI") {
+        Some(_) => Err(why.into()),
+        None => Ok(Completion::ignored_with(why)),
+    })
 }
 
 /// Runs an untimed test on a new thread, because a thread cannot raise its priority again.
