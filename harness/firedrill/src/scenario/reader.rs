@@ -81,6 +81,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn quoted_number_is_accepted() {
+        let text = "version: 2\nname: x\ndescription: X.\nseed: '7'\nload: [{ request: {}, rate: 1/s }]\n\
+                    system: { kind: command, nodes: 1, ready: { tcp: client }, client: tcp, command: [web] }";
+        let loaded = read("x.yaml", text).unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!(loaded.scenario.seed, Some(7));
+    }
+
+    #[test]
     fn numbers_reach_a_command_as_written() {
         for (keys, argument, release) in [
             ("command: [web, 1.10], releases: { a: {} }", "1.10", "a"),

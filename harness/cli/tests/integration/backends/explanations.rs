@@ -145,6 +145,16 @@ pub(super) fn faults_by_hand_get_a_verdict_and_become_a_scenario() {
     assert!(lasted("again/run.json") > 0.9 * lasted("runs/cluster-1/run.json"));
 }
 
+pub(super) fn recorded_step_keeps_the_word_off() {
+    let (cluster, _) = LiveCluster::up();
+    let step = "exec: { on: db.n1, command: [echo, off] }";
+    cluster.expect(&["inject", step], 0, &["manual-1-exec"]);
+    // The run may be too short for a verdict. The scenario is written anyway.
+    cluster.0.output(&["cluster", "down"]);
+    let recorded: Value = serde_saphyr::from_str(&cluster.0.read("runs/cluster-1/scenario.yaml")).unwrap();
+    assert_eq!(recorded["steps"][0]["exec"]["command"], json!(["echo", "off"]));
+}
+
 pub(super) fn nothing_outlives_a_killed_controller() {
     let (cluster, pid) = LiveCluster::up();
     cluster.expect(&["inject", "freeze: db.n2"], 0, &[]);

@@ -227,7 +227,10 @@ pub(crate) fn tests() -> Vec<Test> {
         two_reply_drops_on_one_link_are_inconclusive,
         application_is_not_blamed_for_the_time_of_another_fault,
         drill_starts_a_dependency_and_kills_it);
-    add!([Namespaces], explanations: faults_by_hand_get_a_verdict_and_become_a_scenario, nothing_outlives_a_killed_controller);
+    add!([Namespaces], explanations:
+        faults_by_hand_get_a_verdict_and_become_a_scenario,
+        recorded_step_keeps_the_word_off,
+        nothing_outlives_a_killed_controller);
     add!([Namespaces], missed_faults: namespaces_cut_connections_to_learnt_addresses);
     add!([Namespaces], missed_faults("namespaces"): idle_partition_is_inconclusive);
     add!([], missed_faults("proxy"): idle_partition_is_inconclusive);
