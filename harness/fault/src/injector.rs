@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock,
+        Arc, Mutex, MutexGuard, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -148,6 +148,21 @@ pub(crate) struct Shared {
     pub(crate) stats: OnceLock<WorkloadStats>,
     /// Read-locked while a fault is written to the journal.
     pub(crate) registering: Arc<tokio::sync::RwLock<()>>,
+    /// Announces the end of the run. The engine owns the sender, so that dropping the engine also ends the waits.
+    pub(crate) run_end: Weak<watch::Sender<()>>,
+}
+
+/// Lets a task that outlives its fault wait for the end of the run. [`Engine::finish`](crate::Engine::finish) waits until
+/// this value is dropped, so the task can still record events.
+pub(crate) struct RunEnd(Option<watch::Receiver<()>>);
+
+impl RunEnd {
+    pub(crate) async fn reached(&mut self) {
+        if let Some(receiver) = &mut self.0 {
+            // An error means that the engine was dropped, which also ends the run.
+            let _ = receiver.changed().await;
+        }
+    }
 }
 
 impl Shared {
@@ -156,9 +171,7 @@ impl Shared {
         let applications = self.neighbours.iter().flat_map(|it| it.applications.iter());
         applications.filter(|it| it.depends_on.iter().any(|name| name == self.nodes.system.name()))
     }
-}
 
-impl Shared {
     pub(crate) fn active(&self) -> MutexGuard<'_, BTreeMap<String, Arc<ActiveFault>>> {
         lock(&self.active)
     }
@@ -243,6 +256,10 @@ impl FaultContext {
     pub(crate) fn clients(&self) -> Result<&Arc<WorkloadControl>, BoxError> {
         let control = self.shared.control.get();
         Ok(control.ok_or("there are no clients to apply the fault to")?)
+    }
+
+    pub(crate) fn run_end(&self) -> RunEnd {
+        RunEnd(self.shared.run_end.upgrade().map(|sender| sender.subscribe()))
     }
 
     /// Waits until the heal is requested.

@@ -46,13 +46,16 @@ impl Injector for ClockJump {
     async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
         let Evidence { at, text } = shift::shift(fault, self.offset).await?;
         let (clock, end) = (fault.clock(), at.plus(READ_TIMEOUT));
-        let unread = shift::watch(fault.clone(), clock.sleep_until(end), shift::Until::AllRead).await;
-        if unread.is_empty() && !clock.is_virtual() {
-            // Later steps do not wait for this. It looks for processes that start without the offset.
-            let rest = async move { clock.sleep_until(end).await };
-            tokio::spawn(shift::watch(fault.clone(), rest, shift::Until::End));
+        let watch = shift::Watch::new(fault).run(clock.sleep_until(end), shift::Until::AllRead);
+        let watch = watch.await;
+        let text = format!("{text}; {}", watch.confirm_reads());
+        if watch.all_have_read() && !clock.is_virtual() {
+            // The offset stays, so every process that starts until the end of the run must see it too.
+            let mut run_end = fault.run_end();
+            tokio::spawn(async move {
+                watch.run(run_end.reached(), shift::Until::End).await.confirm_reads();
+            });
         }
-        let text = format!("{text}; {}", shift::confirm_reads(fault, &unread));
         Ok(Injected::once(Evidence { at, text }))
     }
 }

@@ -13,9 +13,6 @@ const INSPECTIONS: u32 = 5;
 /// Interval between two checks of a node's processes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The nodes that are not known to have read their shifted clock, each with the error that prevented the last check.
-pub(super) type Unread = BTreeMap<NodeName, Option<BackendError>>;
-
 /// Adds `offset` to the clocks of the fault's targets.
 pub(super) async fn shift(fault: &FaultContext, offset: ClockOffset) -> Result<Evidence, BoxError> {
     let (clocks, at) = (fault.backend().wall_clocks()?, fault.clock().now());
@@ -49,30 +46,22 @@ fn cannot_shift(node: &str, reason: &str) -> String {
     format!("the clock of {node} cannot be shifted: {reason}")
 }
 
-/// Marks the run inconclusive for each node that has not read its clock, and describes the result.
-pub(super) fn confirm_reads(fault: &FaultContext, unread: &Unread) -> String {
-    let confirm = |node| {
-        let problem = match unread.get(node) {
-            None => return format!("{node} read the shifted clock"),
-            Some(Some(error)) => format!("may have had no effect on {node}: {error}"),
-            Some(None) => format!(
-                "had no effect on {node}, which did not read its wall clock through the C library in a process \
-                     that serves its ports (on a worker, in its first process, which needs a network socket, and in \
-                     each other process that has one)"
-            ),
-        };
-        fault.record_inconclusive(&problem);
-        format!("{node} was not seen to read the clock")
-    };
-    Vec::from_iter(fault.targets().iter().map(confirm)).join("; ")
-}
-
-/// When [`watch`] returns.
+/// When [`Watch::run`] returns.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Until {
     /// As soon as all targets have read their clocks.
     AllRead,
     End,
+}
+
+/// Checks that the targets of a clock fault see their offset.
+pub(super) struct Watch {
+    fault: FaultContext,
+    nodes: BTreeMap<NodeName, NodeWatch>,
+    /// The nodes that are not known to have read their shifted clock, each with the error that prevented the last check.
+    unread: BTreeMap<NodeName, Option<BackendError>>,
+    /// Whether every process so far could see its clock offset.
+    is_complete: bool,
 }
 
 /// What the checks of one node have seen so far.
@@ -83,43 +72,75 @@ struct NodeWatch {
     inspections: BTreeMap<u32, u32>,
 }
 
-/// Checks the targets until `end` resolves, or sooner as `until` says. Marks the run inconclusive if a target starts a process
-/// that cannot see its clock offset.
-pub(super) async fn watch(fault: FaultContext, end: impl Future, until: Until) -> Unread {
-    let (backend, clock) = (&fault.nodes().backend, fault.clock());
-    let mut unread: Unread = fault.targets().iter().map(|node| (node.clone(), None)).collect();
-    let mut watches: BTreeMap<NodeName, NodeWatch> = BTreeMap::new();
-    let (mut end, mut ended, mut is_complete) = (std::pin::pin!(end), false, true);
-    // A simulated node starts no processes, so one read settles it.
-    let is_settled_by_read = until == Until::AllRead || clock.is_virtual();
-    loop {
-        for node in fault.targets() {
-            if is_settled_by_read && !unread.contains_key(node) {
-                continue;
-            }
-            match check(backend, node, watches.entry(node.clone()).or_default()).await {
-                Ok((was_read, unaffected)) => {
-                    match was_read {
-                        true => drop(unread.remove(node)),
-                        false => drop(unread.entry(node.clone()).or_default()),
-                    }
-                    if let Some(reason) = unaffected.filter(|_| is_complete) {
-                        fault.record_inconclusive(&format!("was incomplete: {}", cannot_shift(node, &reason)));
-                        is_complete = false;
-                    }
+impl Watch {
+    pub(super) fn new(fault: &FaultContext) -> Self {
+        Self {
+            fault: fault.clone(),
+            nodes: BTreeMap::new(),
+            unread: fault.targets().iter().map(|node| (node.clone(), None)).collect(),
+            is_complete: true,
+        }
+    }
+
+    pub(super) fn all_have_read(&self) -> bool {
+        self.unread.is_empty()
+    }
+
+    /// Checks the targets until `end` resolves, or sooner as `until` says. Marks the run inconclusive if a target starts a
+    /// process that cannot see its clock offset.
+    pub(super) async fn run(mut self, end: impl Future, until: Until) -> Self {
+        let fault = self.fault.clone();
+        let (backend, clock) = (&fault.nodes().backend, fault.clock());
+        let (mut end, mut ended) = (std::pin::pin!(end), false);
+        // A simulated node starts no processes, so one read settles it.
+        let is_settled_by_read = until == Until::AllRead || clock.is_virtual();
+        loop {
+            for node in fault.targets() {
+                if is_settled_by_read && !self.unread.contains_key(node) {
+                    continue;
                 }
-                Err(BackendError::NotRunning { .. }) => {}
-                Err(error) => drop(unread.insert(node.clone(), Some(error))),
+                match check(backend, node, self.nodes.entry(node.clone()).or_default()).await {
+                    Ok((was_read, unaffected)) => {
+                        match was_read {
+                            true => drop(self.unread.remove(node)),
+                            false => drop(self.unread.entry(node.clone()).or_default()),
+                        }
+                        if let Some(reason) = unaffected.filter(|_| self.is_complete) {
+                            fault.record_inconclusive(&format!("was incomplete: {}", cannot_shift(node, &reason)));
+                            self.is_complete = false;
+                        }
+                    }
+                    Err(BackendError::NotRunning { .. }) => {}
+                    Err(error) => drop(self.unread.insert(node.clone(), Some(error))),
+                }
             }
+            if ended || (is_settled_by_read && self.all_have_read()) {
+                return self;
+            }
+            ended = tokio::select! {
+                biased;
+                _ = &mut end => true,
+                () = clock.sleep(CHECK_INTERVAL) => false,
+            };
         }
-        if ended || (is_settled_by_read && unread.is_empty()) {
-            return unread;
-        }
-        ended = tokio::select! {
-            biased;
-            _ = &mut end => true,
-            () = clock.sleep(CHECK_INTERVAL) => false,
+    }
+
+    /// Marks the run inconclusive for each node that has not read its clock, and describes the result.
+    pub(super) fn confirm_reads(&self) -> String {
+        let confirm = |node| {
+            let problem = match self.unread.get(node) {
+                None => return format!("{node} read the shifted clock"),
+                Some(Some(error)) => format!("may have had no effect on {node}: {error}"),
+                Some(None) => format!(
+                    "had no effect on {node}, which did not read its wall clock through the C library in a process \
+                     that serves its ports (on a worker, in its first process, which needs a network socket, and in \
+                     each other process that has one)"
+                ),
+            };
+            self.fault.record_inconclusive(&problem);
+            format!("{node} was not seen to read the clock")
         };
+        Vec::from_iter(self.fault.targets().iter().map(confirm)).join("; ")
     }
 }
 

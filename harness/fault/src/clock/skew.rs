@@ -1,6 +1,5 @@
 //! `clock_skew`: shifts the target's wall clocks until the heal.
 
-use firedrill_backend::BackendError;
 use tokio::{sync::oneshot, task::JoinHandle};
 
 use super::{offset::ClockOffset, shift};
@@ -47,7 +46,7 @@ struct Skew {
     offset: ClockOffset,
     /// The task that watches the nodes until its sender is dropped. A check at the heal alone would miss a node that
     /// has exited since.
-    watch: Option<(oneshot::Sender<()>, JoinHandle<shift::Unread>)>,
+    watch: Option<(oneshot::Sender<()>, JoinHandle<shift::Watch>)>,
 }
 
 #[async_trait]
@@ -55,10 +54,8 @@ impl Injector for Skew {
     async fn inject(&mut self, fault: &FaultContext) -> Result<Injected, BoxError> {
         let evidence = shift::shift(fault, self.offset).await?;
         let (stop, stopped) = oneshot::channel();
-        self.watch = Some((
-            stop,
-            tokio::spawn(shift::watch(fault.clone(), stopped, shift::Until::End)),
-        ));
+        let watch = shift::Watch::new(fault).run(stopped, shift::Until::End);
+        self.watch = Some((stop, tokio::spawn(watch)));
         Ok(Injected::Active(evidence))
     }
 
@@ -66,11 +63,9 @@ impl Injector for Skew {
         let mut reads = None;
         if let Some((stop, task)) = self.watch.take() {
             drop(stop);
-            let unknown = fault
-                .targets()
-                .iter()
-                .map(|it| (it.clone(), Some(BackendError::Closed)));
-            reads = Some(shift::confirm_reads(fault, &task.await.unwrap_or(unknown.collect())));
+            // If the task has panicked, no node is known to have read its clock.
+            let watch = task.await.unwrap_or_else(|_| shift::Watch::new(fault));
+            reads = Some(watch.confirm_reads());
         }
         if let Ok(clocks) = fault.backend().wall_clocks() {
             for node in fault.targets() {

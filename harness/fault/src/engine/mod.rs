@@ -25,6 +25,7 @@ use firedrill_core::{
 use firedrill_system::System;
 use firedrill_workload::{WorkloadControl, WorkloadStats};
 use status_snapshot::{REFRESH_LEAD, StatusSnapshot};
+use tokio::sync::watch;
 
 use crate::{
     footprint::Footprint,
@@ -103,6 +104,7 @@ pub struct Injection {
 pub struct Engine {
     pub(crate) shared: Arc<Shared>,
     pub(crate) lease: Duration,
+    run_end: Arc<watch::Sender<()>>,
 }
 
 impl Engine {
@@ -123,6 +125,7 @@ impl Engine {
         };
         network.inspect(|it| it.join(&nodes));
         let shared_as = network.map(|it| (it, nodes.system.name()));
+        let run_end = Arc::new(watch::Sender::new(()));
         Self {
             shared: Arc::new(Shared {
                 network: Network::new(Arc::clone(&nodes.backend), parts.clock, shared_as),
@@ -135,8 +138,19 @@ impl Engine {
                 control: OnceLock::new(),
                 stats: OnceLock::new(),
                 registering: Arc::default(),
+                run_end: Arc::downgrade(&run_end),
             }),
             lease: LEASE,
+            run_end,
+        }
+    }
+
+    /// Returns an engine for the system of `fault`, with the default lease.
+    pub(crate) fn of(fault: &FaultContext) -> Self {
+        Self {
+            shared: Arc::clone(&fault.shared),
+            lease: LEASE,
+            run_end: fault.shared.run_end.upgrade().unwrap_or_default(),
         }
     }
 
@@ -397,5 +411,12 @@ impl Engine {
         } else {
             Err(FaultError::HealFailed(failed.join("; ")))
         }
+    }
+
+    /// Ends the checks of faults whose effect lasts until the end of the run, such as `clock_jump`, and waits for them to record
+    /// their results. Call this once, before the nodes are shut down.
+    pub async fn finish(&self) {
+        self.run_end.send_replace(());
+        self.run_end.closed().await;
     }
 }

@@ -24,7 +24,7 @@ use super::{
     state::RestoreCheckpoint,
 };
 use crate::{
-    engine::{Engine, LEASE},
+    engine::Engine,
     prelude::*,
     registry::FaultSpec,
 };
@@ -299,8 +299,7 @@ impl Operation {
     /// Injects the interrupt as a separate fault and heals it after its duration. Returns when it took effect, or
     /// `None` if it did not or was cancelled first.
     async fn interrupt(self, interrupt: Interrupt, fault: FaultSpec) -> Result<Option<Nanos>, BoxError> {
-        let (shared, id) = (Arc::clone(&self.fault.shared), interrupt_id(self.fault.id()));
-        let engine = Engine { shared, lease: LEASE };
+        let (engine, id) = (Engine::of(&self.fault), interrupt_id(self.fault.id()));
         let armed = engine.arm(&id, &fault).await?;
         // Arming can wait on an unresponsive node. If `heal_all` ran in the meantime, it would miss this fault.
         if *self.fault.state.cancel.borrow() {

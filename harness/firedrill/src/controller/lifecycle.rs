@@ -384,6 +384,9 @@ impl Run {
         }
         // Failed heals are already in the history, with their evidence.
         self.heal_all().await;
+        for deployment in &self.deployments {
+            deployment.engine.finish().await;
+        }
         // What the nodes write while they are shut down explains nothing.
         self.log_follower = None;
         self.enter(Phase::TearDown);

@@ -323,6 +323,30 @@ pub(super) fn clock_faults_notice_a_brief_helper_without_the_library() {
     }
 }
 
+pub(super) fn clock_jump_is_checked_until_the_end_of_the_run() {
+    for (late_process, code, reason) in [
+        ("sleep 100", 0, None),
+        ("env -i sleep 100", 5, Some("has not loaded libfaketime")),
+        (
+            "exec 4<>/dev/udp/127.0.0.1/9; exec sleep 100",
+            5,
+            Some("did not read its wall clock"),
+        ),
+    ] {
+        let first = format!(
+            "end=$((EPOCHSECONDS + 1800))
+            (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 5.5; {late_process}) &
+            exec 3<>/dev/udp/127.0.0.1/9"
+        );
+        let jump = json!({ "at": "0s", "clock_jump": { "target": "worker.n1", "offset": "1h" } });
+        // This step keeps the run going.
+        let wait = json!({ "at": "7s", "exec": { "on": "db.n1", "command": ["true"] } });
+        let scenario = with_clock_reader(&first, json!([jump, wait]));
+        println!("5.5 s after the jump, the worker runs: {late_process}");
+        assert_output(&run(&Bench::new(), &scenario), code, reason.as_slice());
+    }
+}
+
 pub(super) fn operation_that_times_out_has_its_own_cause() {
     let timed_out = ["sleep 100", "exit 1"].map(|script| {
         let exec = json!({ "on": "db.n1", "command": ["sh", "-c", script], "timeout": "2s" });

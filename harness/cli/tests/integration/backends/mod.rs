@@ -199,7 +199,8 @@ pub(crate) fn tests() -> Vec<Test> {
         clock_faults_shift_only_the_wall_clock_of_their_target,
         clock_fault_that_the_server_does_not_see_is_inconclusive);
     add!([Faketime], applications: clock_skew_counts_on_a_worker_with_a_socket,
-        clock_faults_notice_a_brief_helper_without_the_library);
+        clock_faults_notice_a_brief_helper_without_the_library,
+        clock_jump_is_checked_until_the_end_of_the_run);
     add!([Etcd, Faketime], server_faults: go_program_is_refused_or_inconclusive);
     add!([], server_faults:
         crash_loop_and_repeated_kill_restart_the_node_each_time,
