@@ -134,6 +134,9 @@ impl<'de> de::Deserializer<'de> for Setting<'_> {
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, SettingsError> {
+        if self.0.is_f64() {
+            return Err(de::Error::custom("expected text, found a number; put it in quotes"));
+        }
         self.deserialize_str(visitor)
     }
 
@@ -249,6 +252,12 @@ mod tests {
                 "relase",
                 true,
                 "unknown key `relase`; did you mean `release`?",
+            ),
+            (
+                json!({ "release": 1.10 }),
+                "release",
+                false,
+                "expected text, found a number; put it in quotes",
             ),
             (json!({}), "", false, "`release` is missing; add `release: ...`"),
             (
