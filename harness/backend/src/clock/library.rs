@@ -21,10 +21,15 @@ pub(super) const SETTINGS: [(&str, &str); 4] = [
     ("NO_FAKE_STAT", "1"),
 ];
 
-/// Turns off two features for which libfaketime 0.9.10 has no setting, by changing a name in a private copy.
-const RENAMES: [(&[u8], &[u8]); 2] = [
+/// Turns off features for which libfaketime 0.9.10 has no setting, by changing a name in a private copy.
+const RENAMES: [(&[u8], &[u8]); 6] = [
     // Its wrapper fails sleeps until a monotonic deadline, such as Python's `time.sleep`, with EINVAL.
     (b"clock_nanosleep\0", b"Clock_nanosleep\0"),
+    // These wrappers apply the offset to monotonic timers too, which then fire early or late by that much.
+    (b"timerfd_settime\0", b"Timerfd_settime\0"),
+    (b"timerfd_gettime\0", b"Timerfd_gettime\0"),
+    (b"timer_settime\0", b"Timer_settime\0"),
+    (b"timer_gettime\0", b"Timer_gettime\0"),
     // A killed process would leave files in /dev/shm. With an invalid name, the library does without them.
     (b"/faketime_sem_", b"/faketime/sem_"),
 ];

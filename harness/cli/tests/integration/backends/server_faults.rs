@@ -9,7 +9,12 @@ use std::{
 
 use firedrill::base::RunClock;
 use nix::{
-    sys::{signal::Signal, statvfs::statvfs, time::TimeSpec},
+    sys::{
+        signal::Signal,
+        statvfs::statvfs,
+        time::TimeSpec,
+        timerfd::{self, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags},
+    },
     time::{ClockId, ClockNanosleepFlags, clock_gettime, clock_nanosleep},
 };
 use serde_json::{Value, json};
@@ -56,9 +61,12 @@ pub(super) fn serve(address: &str, index: &str, tasks: &str) {
             "clock" => print_line(&format!("clock {}", wall_minus_monotonic_ms())),
             _ => {}
         }
-        // libfaketime breaks this kind of sleep unless it is adapted.
-        let until = clock_gettime(ClockId::CLOCK_MONOTONIC).unwrap() + TimeSpec::new(0, 20_000_000);
-        clock_nanosleep(ClockId::CLOCK_MONOTONIC, ClockNanosleepFlags::TIMER_ABSTIME, &until).unwrap();
+        // libfaketime breaks these two kinds of sleep unless it is adapted.
+        let soon = || clock_gettime(ClockId::CLOCK_MONOTONIC).unwrap() + TimeSpec::new(0, 10_000_000);
+        clock_nanosleep(ClockId::CLOCK_MONOTONIC, ClockNanosleepFlags::TIMER_ABSTIME, &soon()).unwrap();
+        let timer = TimerFd::new(timerfd::ClockId::CLOCK_MONOTONIC, TimerFlags::empty()).unwrap();
+        let set = timer.set(Expiration::OneShot(soon()), TimerSetTimeFlags::TFD_TIMER_ABSTIME);
+        set.and_then(|()| timer.wait()).unwrap();
     }
 }
 
