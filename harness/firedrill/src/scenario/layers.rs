@@ -36,14 +36,22 @@ pub(super) fn merge(base: &mut Value, patch: &Value) {
     *base = merged.into();
 }
 
-/// Turns the fractions of a system or a sweep into text, and other numbers that would be written back differently, so that
-/// an argument such as `1.10` or `0x10` reaches the program as written.
+/// Returns whether the value at `path`, such as `load[0].request.expect`, is sent to a program or compared with its answer.
+pub(super) fn is_for_a_program(path: &str) -> bool {
+    let mut keys = path.split(['.', '[']);
+    keys.any(|key| matches!(key, "system" | "systems" | "sweep" | "request" | "command"))
+}
+
+/// Turns the fractions that are [for a program](is_for_a_program) into text, and other such numbers that would be written back
+/// differently. An argument or an expected answer such as `1.10` or `0x10` thus stays as it was written.
 pub(super) fn keep_spelling(file: &mut Value, text: &str) {
     fn visit(value: &mut Value, path: &mut Vec<String>, outline: &Outline, text: &str) {
         let children: Vec<(String, &mut Value)> = match value {
+            // Other kinds of system have real fractions.
+            Value::Object(map) if is_system(path) && map.get("kind").is_some_and(|kind| kind != "command") => return,
             Value::Object(map) => map.iter_mut().map(|(key, child)| (key.clone(), child)).collect(),
             Value::Array(list) => (0u32..).map(|index| index.to_string()).zip(list).collect(),
-            Value::Number(_) | Value::Bool(_) => {
+            Value::Number(_) | Value::Bool(_) if is_for_a_program(&path.join(".")) => {
                 let plain = value.to_string();
                 let written = outline.token(path, text).unwrap_or(&plain);
                 if value.is_f64() || written != plain {
@@ -51,7 +59,7 @@ pub(super) fn keep_spelling(file: &mut Value, text: &str) {
                 }
                 return;
             }
-            Value::Null | Value::String(_) => return,
+            _ => return,
         };
         for (key, child) in children {
             path.push(key);
@@ -59,21 +67,11 @@ pub(super) fn keep_spelling(file: &mut Value, text: &str) {
             path.pop();
         }
     }
-    let Some(outline) = Outline::parse(text, options()) else {
-        return;
-    };
-    let names = file["systems"]
-        .as_object()
-        .into_iter()
-        .flat_map(|systems| systems.keys());
-    let mut paths: Vec<_> = names.map(|name| vec!["systems".to_owned(), name.clone()]).collect();
-    paths.extend(["system", "sweep"].map(|key| vec![key.to_owned()]));
-    for mut path in paths {
-        let system = path.iter().try_fold(&mut *file, |value, key| value.get_mut(key));
-        // Other kinds have real fractions.
-        if let Some(system) = system.filter(|system| system["kind"].is_null() || system["kind"] == "command") {
-            visit(system, &mut path, &outline, text);
-        }
+    fn is_system(path: &[String]) -> bool {
+        matches!(path, [key] if key == "system") || matches!(path, [key, _] if key == "systems")
+    }
+    if let Some(outline) = Outline::parse(text, options()) {
+        visit(file, &mut Vec::new(), &outline, text);
     }
 }
 

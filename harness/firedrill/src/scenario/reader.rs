@@ -89,6 +89,28 @@ mod tests {
     }
 
     #[test]
+    fn numbers_in_a_request_or_an_exec_step_stay_as_written() {
+        let text = "version: 2\nname: x\ndescription: X.\nload: [{ request: { expect: 1.10 }, rate: 1/s }]\n\
+                    system: { kind: command, nodes: 1, ready: { tcp: client }, client: http, command: [web] }\n\
+                    steps: [{ at: 1s, exec: { on: all, command: [chmod, 0x10, 0.5] } }]\n\
+                    profiles: { other: { description: X., set: { 'load[0].request.expect': 2.10 } } }";
+        let file = || read("x.yaml", text).unwrap_or_else(|error| panic!("{error}"));
+        let with = |path: &str, value: &str| file().with_settings(&[(path.to_owned(), value.to_owned())].into());
+        for (loaded, expected) in [
+            (Ok(file()), "1.10"),
+            (file().in_profile("other"), "2.10"),
+            (with("steps[0].at", "2s"), "1.10"),
+            (with("load[0].request.expect", "3.10"), "3.10"),
+            (with("load[0].request", "{ expect: 4.10 }"), "4.10"),
+        ] {
+            let scenario = serde_json::json!(loaded.unwrap_or_else(|error| panic!("{error}")).scenario);
+            assert_eq!(scenario["load"][0]["request"]["expect"], expected);
+            let command = &scenario["steps"][0]["exec"]["command"];
+            assert_eq!(*command, serde_json::json!(["chmod", "0x10", "0.5"]));
+        }
+    }
+
+    #[test]
     fn numbers_reach_a_command_as_written() {
         for (keys, argument, release) in [
             ("command: [web, 1.10], releases: { a: {} }", "1.10", "a"),

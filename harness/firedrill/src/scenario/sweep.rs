@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{
     error::ScenarioError,
-    layers::keep_spelling,
+    layers::{is_for_a_program, keep_spelling},
     locate::locate,
     parser::{LoadedScenario, options},
     paths::{Segment, segments},
@@ -169,9 +169,13 @@ fn set(file: &mut Value, path: &str, text: &str) -> Result<(), String> {
         };
     }
     *place = match serde_json::from_str::<Value>(text) {
-        _ if text.starts_with(YAML_STARTS) => untyped(text, text).map_err(|error| error.to_string())?,
+        _ if text.starts_with(YAML_STARTS) => {
+            let mut entry = serde_json::json!({ path: untyped(text, text).map_err(|error| error.to_string())? });
+            keep_spelling(&mut entry, &format!("{}: {text}", Value::from(path)));
+            entry[path].take()
+        }
         // A program must get a version such as 1.10 as it was written.
-        Ok(Value::Number(number)) if path.starts_with("system") && number.to_string() != text => text.into(),
+        Ok(Value::Number(number)) if is_for_a_program(path) && number.to_string() != text => text.into(),
         Ok(scalar) => scalar,
         Err(_) => text.into(),
     };
