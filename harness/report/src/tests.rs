@@ -356,6 +356,50 @@ fn saturated_host_is_named_when_a_run_fails() {
     assert_eq!(run("send.time_to_recover < 5s", 0.02), (Exit::Pass, false));
 }
 
+/// The first fault is healed at 6 s, and the second one lasts from 8 s to 8.5 s.
+#[test]
+fn later_fault_does_not_shorten_an_outage() {
+    let two = Script {
+        outages: vec![
+            OutageSpec::ms(5000, 6000, Effect::Refuse),
+            OutageSpec::ms(8000, 8500, Effect::Refuse),
+        ],
+        ..script()
+    };
+    // With `one_session`, only that session's operations wait. Otherwise all operations fail.
+    let judge = |budget: &str, down: std::ops::Range<u64>, one_session: bool| {
+        let script = with_plan(two.clone(), "/expect/recovery", json!([budget]));
+        let analysis = edited(&script, |events| {
+            let down = Nanos::from_millis(down.start)..Nanos::from_millis(down.end);
+            let mut first_session = None;
+            for op in each(events, op_mut).filter(|it| down.contains(&it.sent)) {
+                if !one_session {
+                    op.outcome = Outcome::Unknown;
+                } else if op.outcome == Outcome::Ok && op.session == *first_session.get_or_insert(op.session) {
+                    op.done = down.end;
+                }
+            }
+        });
+        analysis.budgets[0].clone()
+    };
+    for one_session in [false, true] {
+        for metric in ["downtime", "worst_gap"] {
+            for selector in ["1-kill", "every"] {
+                let budget = format!("send[fault:{selector}].{metric} < 4s");
+                let unbroken = judge(&budget, 6000..11_000, one_session);
+                assert_eq!(unbroken.verdict, BudgetVerdict::Unknown, "{unbroken:?}");
+                assert!(unbroken.actual.high() < Some(6500.0), "{unbroken:?}");
+            }
+            // The second fault's own outage is not the first one's, however long it lasts.
+            let separate = judge(&format!("send[fault:1-kill].{metric} < 2s"), 8000..13_000, one_session);
+            assert_eq!(separate.verdict, BudgetVerdict::Pass, "{separate:?}");
+        }
+    }
+    let lost = |end| judge("send[fault:1-kill].lost_user_seconds < 1", 6000..end, false).actual;
+    let (cut, whole) = (lost(8000), lost(11_000));
+    assert!(whole.high() > cut.value().map(|it| 1.9 * it), "{cut:?}, {whole:?}");
+}
+
 #[test]
 fn repeated_faults_have_distribution_and_per_fault_budget() {
     let outages = [(5000_u32, 5400_u32), (9000, 10_200), (14_000, 14_800)];

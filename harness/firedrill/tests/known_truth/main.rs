@@ -9,6 +9,7 @@ mod closing;
 mod election;
 mod in_memory;
 mod late_faults;
+mod long_outages;
 mod registers;
 mod script;
 mod sessions;

@@ -9,6 +9,7 @@ use crate::{
     metrics::{
         Measurement,
         recovery::{
+            baseline::Baseline,
             episode::{Episode, REACTION, RUN},
             harness_lag::{CATCH_UP, HarnessLag, STALL_THRESHOLD},
             sample::{IDLE_SPACINGS, Sample},
@@ -98,6 +99,7 @@ impl LongestWaits {
 pub(crate) struct Gaps<'a> {
     all: &'a [Sample<'a>],
     totals: &'a Totals<'a>,
+    baseline: Option<Baseline>,
     probed: bool,
     traffic: BTreeMap<Vec<String>, Vec<Traffic<'a>>>,
 }
@@ -125,11 +127,23 @@ struct GapEdge {
     operation: Option<usize>,
 }
 
+impl GapEdge {
+    /// Returns an edge of the interval that is examined.
+    const fn limit(at: Nanos) -> Self {
+        Self {
+            at,
+            latency: Duration::ZERO,
+            operation: None,
+        }
+    }
+}
+
 impl<'a> Gaps<'a> {
-    pub(crate) fn new(all: &'a [Sample<'a>], totals: &'a Totals<'a>) -> Self {
+    pub(crate) fn new(all: &'a [Sample<'a>], totals: &'a Totals<'a>, baseline: Option<Baseline>) -> Self {
         Self {
             all,
             totals,
+            baseline,
             probed: all.iter().any(|s| s.probe),
             traffic: BTreeMap::new(),
         }
@@ -150,7 +164,11 @@ impl<'a> Gaps<'a> {
             self.traffic.insert(watched.to_vec(), self.split(episode));
         }
         let gaps = self.traffic[watched].iter();
-        let gaps = gaps.filter_map(|traffic| traffic.longest_gap(episode, self.interval(episode, traffic)?));
+        let gaps = gaps.filter_map(|traffic| {
+            let longest = traffic.longest_gap(episode, self.interval(episode, traffic)?)?;
+            let open = self.baseline.and_then(|it| traffic.gap_beyond_next_fault(episode, &it));
+            Some(open.map_or(longest, |it| longest.up_to(it)))
+        });
         gaps.reduce(Measurement::longer).unwrap_or(Measurement::Unresolved)
     }
 
@@ -241,20 +259,34 @@ impl<'a> Traffic<'a> {
         indexes.partition_point(|index| self.samples[*index as usize].done < at)
     }
 
+    fn success(&self, index: u32) -> GapEdge {
+        GapEdge {
+            at: self.samples[index as usize].done,
+            latency: self.samples[index as usize].latency(),
+            operation: Some(index as usize),
+        }
+    }
+
+    /// Measures the gap in which the next fault began, up to its real end, if an operation had already been bad in it. Either
+    /// fault may be responsible for its rest.
+    fn gap_beyond_next_fault(&self, episode: &Episode, baseline: &Baseline) -> Option<Measurement> {
+        let next_fault = Some(episode.horizon).filter(|at| episode.superseded(*at))?;
+        let (before, after) = self.served.split_at(self.done_before(&self.served, next_fault));
+        let opening = before.last().map(|it| self.success(*it));
+        let opening = opening.filter(|it| it.at >= episode.watched_from.minus(self.spacing));
+        let begin = opening.unwrap_or(GapEdge::limit(episode.watched_from.max(self.samples.first()?.intended)));
+        let later = &self.samples[self.samples.partition_point(|it| it.intended < begin.at)..];
+        let mut during = later.iter().take_while(|it| it.intended < next_fault);
+        let is_open = during.any(|it| baseline.is_bad(it) && baseline.onset(it) < next_fault);
+        let last = GapEdge::limit(self.samples.last()?.intended.plus(self.spacing));
+        is_open.then(|| self.measure(begin, after.first().map_or(last, |it| self.success(*it))))
+    }
+
     /// Returns the longest gap in an interval. The service may have worked for one spacing at each end of it, and during
     /// the closing success. The harness's lag at both ends adds to both limits.
     fn longest_gap(&self, episode: &Episode, (from, to): (Nanos, Nanos)) -> Option<Measurement> {
         let spacing = self.spacing;
-        let limit = |at| GapEdge {
-            at,
-            latency: Duration::ZERO,
-            operation: None,
-        };
-        let success = |index: &u32| GapEdge {
-            at: self.samples[*index as usize].done,
-            latency: self.samples[*index as usize].latency(),
-            operation: Some(*index as usize),
-        };
+        let (limit, success) = (GapEdge::limit, |index: &u32| self.success(*index));
         let (before, within) = self.served.split_at(self.done_before(&self.served, from));
         let mut previous = before.last().map_or(limit(from), success);
         // The part of a gap before this fault belongs to an earlier one.
@@ -383,7 +415,7 @@ mod tests {
     }
 
     fn worst_gap(episode: &Episode, samples: &[Sample<'_>]) -> Measurement {
-        Gaps::new(samples, &Totals::default()).worst(episode)
+        Gaps::new(samples, &Totals::default(), None).worst(episode)
     }
 
     fn client_gaps(episode: &Episode, samples: &[Sample<'_>], late: &HarnessLag) -> Option<ClientGaps> {

@@ -116,7 +116,9 @@ impl PartialRow {
         // A shard has no gap to measure in a segment in which it got no traffic.
         let gaps = [self.gap, gap].into_iter().filter(|it| it.value().is_some());
         self.gap = gaps.reduce(Measurement::longer).unwrap_or(gap);
-        self.starvation = self.starvation.longer(segment.series.longest(episode));
+        self.starvation = self
+            .starvation
+            .longer(segment.series.longest(episode, segment.baseline));
         self.is_interrupted |= is_interrupted;
         let normal = segment.baseline.map(|it| it.normal_latency()).unwrap_or_default();
         self.waits.add(episode, &segment.index, segment.harness_lag, normal);

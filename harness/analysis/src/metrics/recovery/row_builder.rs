@@ -833,6 +833,13 @@ impl RowBuilder<'_> {
         during.map(|(_, length)| *length).sum()
     }
 
+    /// Returns the end of `slice` if the next fault began during it. Either fault may be responsible for the rest, so the rest
+    /// counts for the upper limits.
+    fn end_beyond_next_fault(&self, episode: &Episode, slice: &OutageSlice) -> Option<Nanos> {
+        let end = slice.to.unwrap_or(self.history.load_end());
+        Some(end).filter(|end| *end > episode.horizon && episode.superseded(*end))
+    }
+
     fn downtime(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
         let (Some(slices), true) = (slices, resolved) else {
             return Measurement::Unresolved;
@@ -850,7 +857,10 @@ impl RowBuilder<'_> {
             let to = slice.to.unwrap_or(episode.horizon).min(episode.horizon);
             let [early, late] = [slice.from_bound, slice.to_bound].map(Duration::from_nanos);
             let (certain_from, certain_to) = self.certain(slice, to);
-            let possible = to.plus(late).min(episode.horizon);
+            let possible = match self.end_beyond_next_fault(episode, slice) {
+                Some(end) => end.plus(late),
+                None => to.plus(late).min(episode.horizon),
+            };
             down += to.since(slice.from);
             least += certain_to.since(certain_from);
             most += possible.since(slice.from.minus(early).max(counted));
@@ -895,10 +905,10 @@ impl RowBuilder<'_> {
         let (Some(baseline), Some(slices), true) = (self.baseline, slices, resolved) else {
             return Measurement::Unresolved;
         };
-        let stretches: Vec<OutageStats> = slices
-            .iter()
-            .map(|slice| {
-                let to = slice.to.unwrap_or(episode.horizon).min(episode.horizon);
+        let lost_in = |with_rest: bool| {
+            let stretches = slices.iter().map(|slice| {
+                let rest = self.end_beyond_next_fault(episode, slice).filter(|_| with_rest);
+                let to = rest.unwrap_or(slice.to.unwrap_or(episode.horizon).min(episode.horizon));
                 let inside = self.between(slice.from, to);
                 // Any operation of a stall might have failed, had it been sent on time.
                 let is_late = |s: &&Sample<'_>| slice.is_harness_lag || baseline.is_harness_lag(s);
@@ -909,9 +919,10 @@ impl RowBuilder<'_> {
                     bad: inside.iter().filter(|s| baseline.is_bad(s) || is_late(s)).count(),
                     late: inside.iter().filter(is_late).count(),
                 }
-            })
-            .collect();
-        let lost = lost(&stretches, self.totals.users);
+            });
+            lost(&Vec::from_iter(stretches), self.totals.users)
+        };
+        let lost = lost_in(false).up_to(lost_in(true));
         let unseen = self.unseen_downtime(episode).as_secs_f64() * count(self.totals.users);
         lost.high().map_or(lost, |high| lost.including(high + unseen))
     }

@@ -204,7 +204,7 @@ impl Segment {
 impl Findings {
     fn add_rows(&mut self, segment: &RowBuilder<'_>, episodes: &[Episode]) {
         let steady = segment.history.phases.window(Phase::Steady, segment.history.ended);
-        let mut gaps = Gaps::new(segment.samples, segment.totals);
+        let mut gaps = Gaps::new(segment.samples, segment.totals, segment.baseline);
         if self.rows.is_empty() {
             self.steady = steady.and_then(|it| SteadyRate::of(&segment.index, segment.baseline, it));
         }
@@ -315,7 +315,9 @@ fn last_calm_time(segment: &RowBuilder<'_>, whole_outages: &[(Outage, Option<Nan
     let just_after = episodes_until(history, segment.system, end.plus(margin / 2), |_| false)
         .pop()?
         .in_segment(end);
-    let gap_ms = Gaps::new(samples, segment.totals).worst(&just_after).value()?;
+    let gap_ms = Gaps::new(samples, segment.totals, segment.baseline)
+        .worst(&just_after)
+        .value()?;
     let is_served = Duration::from_secs_f64(gap_ms / 1e3) < margin / 4;
     // Without a probe, the gaps of a shard count only in a segment in which it has operations.
     let has_all_shards = |from: Nanos| {

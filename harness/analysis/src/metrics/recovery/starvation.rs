@@ -305,13 +305,19 @@ impl<'a> SeriesFindings<'a> {
         })
     }
 
-    /// Returns the length of the episode's longest starvation. The parts that belong to other faults do not count.
-    pub(crate) fn longest(&self, episode: &Episode) -> Measurement {
+    /// Returns the length of the episode's longest starvation. The part after the next fault's start counts only for the
+    /// upper limit, because either fault may be responsible for it.
+    pub(crate) fn longest(&self, episode: &Episode, baseline: Option<Baseline>) -> Measurement {
         let length = |it: &Starvation<'_>| {
             let from = it.from.max(episode.watched_from);
             let before = it.before.min(from.since(episode.watched_from));
             let is_cut = it.to > episode.horizon && (!it.is_over || episode.superseded(episode.horizon));
+            // Operations in flight when the next fault starts were scheduled before it.
+            let is_own = baseline.is_some_and(|baseline| !episode.superseded(baseline.onset(it.first)));
             let (to, later) = match is_cut {
+                true if is_own && episode.superseded(it.to) => {
+                    (episode.horizon, it.to.since(episode.horizon) + it.later)
+                }
                 true => (episode.horizon, Duration::ZERO),
                 false => (it.to, it.later),
             };
@@ -631,7 +637,7 @@ mod tests {
     /// Returns the lower and upper limit of the longest starvation, and the number of outages.
     fn found(samples: &[Sample<'_>]) -> (f64, f64, usize) {
         let series = SeriesFindings::of(samples, &Totals::default(), &BASELINE);
-        let longest = series.longest(&episode(1000, None, 20_000));
+        let longest = series.longest(&episode(1000, None, 20_000), None);
         let (low, high) = longest.low().zip(longest.high()).unwrap_or_default();
         (low, high, series.outages.len())
     }
