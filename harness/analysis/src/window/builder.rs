@@ -56,6 +56,7 @@ pub struct HistoryBuilder {
     history: History,
     /// In the order of the history's systems.
     feeds: Vec<Feed>,
+    host: host::HostObserver,
     phases: Vec<PhaseEvent>,
     faults: Vec<FaultEvent>,
     migrations: Vec<MigrationEvent>,
@@ -147,6 +148,7 @@ impl HistoryBuilder {
                 ended: Nanos(0),
             },
             feeds: Vec::new(),
+            host: host::HostObserver::default(),
             phases: Vec::new(),
             faults: Vec::new(),
             migrations: Vec::new(),
@@ -348,7 +350,7 @@ impl HistoryBuilder {
             }
             Event::Host(event) => {
                 let phase_start = self.phases.last().map_or(Nanos(0), |it| it.at);
-                host::add_sample(&mut self.history.host, event, phase_start);
+                self.host.add(&mut self.history.host, event, phase_start);
             }
             Event::Harness(event) => {
                 for feed in &mut self.feeds {

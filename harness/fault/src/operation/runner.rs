@@ -23,11 +23,7 @@ use super::{
     rollout_controller::RolloutController,
     state::RestoreCheckpoint,
 };
-use crate::{
-    engine::Engine,
-    prelude::*,
-    registry::FaultSpec,
-};
+use crate::{engine::Engine, prelude::*, registry::FaultSpec};
 
 type Controller = JoinHandle<Result<OperationOutcome, OperationError>>;
 

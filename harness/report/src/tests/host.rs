@@ -385,19 +385,96 @@ fn no_disturbance_of_the_steady_phase_lets_a_slowdown_pass() {
     }
 }
 
-/// The second run has one slow node of three.
+/// The host may have caused all of the usual 80 ms, and so it may hide a slowdown of any size below the limit of 240 ms.
 #[test]
-fn host_that_stays_busy_hides_no_lasting_slowdown() {
-    let verdicts = [80, 150].map(|latency_ms| {
-        let analysis = on_host(&with_derived_limits(), "send.downtime < 1s", &starved(), |events| {
-            slow_down(events, 0..16_000, 80);
-            (5000..8000)
-                .step_by(30)
-                .for_each(|at| slow_down(events, at..at + 10, latency_ms));
+fn host_that_stays_busy_hides_no_slowdown() {
+    let required = with_plan(
+        with_derived_limits(),
+        "/steady_state/require",
+        json!(["send.p99 < 200ms"]),
+    );
+    for (every_ms, latency_ms) in [(30, 150), (140, 150), (10, 100)] {
+        let verdicts = [&required, &with_derived_limits()].map(|script| {
+            let analysis = on_host(script, "send.downtime < 1s", &starved(), |events| {
+                slow_down(events, 0..16_000, 80);
+                slow_down(events, 2000..2100, 100);
+                (5000..8000)
+                    .step_by(every_ms)
+                    .for_each(|at| slow_down(events, at..at + 10, latency_ms));
+            });
+            analysis.budgets[0].verdict
         });
-        analysis.budgets[0].verdict
+        assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown], "{every_ms}");
+    }
+}
+
+fn idle() -> HostSample {
+    HostSample {
+        cpu_pressure: Some(0.01),
+        run_queue_ms: Some(2.0),
+        ..busy(0.02)
+    }
+}
+
+/// The samples of an idle host in which other programs, the hypervisor or the run itself took all processors for 120 ms.
+fn bursts() -> [HostSample; 3] {
+    let own = HostSample {
+        cpu_pressure: Some(0.28),
+        run_queue_ms: Some(75.0),
+        ..idle()
+    };
+    let others = HostSample {
+        other_processors: Some(0.5),
+        ..own
+    };
+    [others, HostSample { steal: 0.19, ..idle() }, own]
+}
+
+/// Replaces the sample of the host that begins at `from_ms`, and slows the operations of its first 120 ms.
+fn add_burst(events: &mut [Event], from_ms: u64, burst: &HostSample) {
+    for event in events.iter_mut() {
+        if let Event::Host(sample) = event
+            && sample.from == Nanos::from_millis(from_ms)
+        {
+            let (from, at) = (sample.from, sample.at);
+            *sample = HostSample { from, at, ..*burst };
+        }
+    }
+    slow_down(events, from_ms..from_ms + 120, 90);
+}
+
+#[test]
+fn short_burst_on_the_host_in_the_steady_phase_hides_no_slowdown() {
+    let exits = bursts().map(|burst| {
+        let analysis = on_host(&with_derived_limits(), "send.downtime < 1s", &idle(), |events| {
+            add_burst(events, 2000, &burst);
+            slow_down(events, 5000..8000, 150);
+        });
+        analysis.exit()
     });
-    assert_eq!(verdicts, [BudgetVerdict::Pass, BudgetVerdict::Unknown]);
+    // The system's own pauses are part of its baseline.
+    assert_eq!(exits, [Exit::Inconclusive, Exit::Inconclusive, Exit::Pass]);
+}
+
+/// The fault's outage lasts from 5 s to 6.2 s.
+#[test]
+fn short_burst_on_the_host_is_no_proof_of_a_relapse() {
+    for budget in ["send.time_to_recover < 2s", "send.relapses < 1"] {
+        let exit = |burst: &HostSample, relapse: Range<u64>| {
+            let analysis = on_host(&script(), budget, &idle(), |events| {
+                add_burst(events, 10_000, burst);
+                refuse(events, relapse, 1);
+            });
+            analysis.exit()
+        };
+        let exits = bursts().map(|burst| exit(&burst, 0..0));
+        assert_eq!(
+            exits,
+            [Exit::Inconclusive, Exit::Inconclusive, Exit::Budget],
+            "{budget}"
+        );
+        assert_eq!(exit(&bursts()[0], 10_000..10_300), Exit::Budget, "{budget}");
+    }
 }
 
 /// Each case has the latency in the steady phase, and the slow times around errors from 6 s to 6.7 s.

@@ -2,10 +2,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use firedrill_core::{
-    base::{Nanos, Reorder, millis},
-    history::HostSample,
-};
+use firedrill_core::base::{Nanos, Reorder, millis};
 
 use crate::{
     metrics::{
@@ -17,7 +14,7 @@ use crate::{
             sample_index::SampleIndex,
         },
     },
-    window::host::processor_delay_ms,
+    window::{HostLoad, host::processor_delay_ms},
 };
 
 /// A backlog that forms after the heal counts if it lasts this long and exceeds twice the usual level. Less is jitter.
@@ -208,7 +205,7 @@ impl BacklogBuilder {
 /// for the last time, to its highest level of the steady phase. `None` without a heal or without acknowledged messages.
 pub(crate) fn drained(
     harness_lag: &HarnessLag,
-    host: &[HostSample],
+    host: &[HostLoad],
     episode: &Episode,
     samples: &SampleIndex<'_>,
     backlog: Option<&Backlog>,

@@ -7,7 +7,7 @@ use std::{cell::LazyCell, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
-    history::{Class, HostSample, Phase, Trigger},
+    history::{Class, Phase, Trigger},
 };
 use smallvec::SmallVec;
 
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     metrics::Quantiles,
-    window::{History, SystemView},
+    window::{History, HostLoad, SystemView},
 };
 
 /// A segment is closed no sooner than this after its start, so most runs are a single segment.
@@ -130,7 +130,7 @@ impl Normal {
         }
     }
 
-    fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>, first_fault: Option<Nanos>, host: &[HostSample]) {
+    fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>, first_fault: Option<Nanos>, host: &[HostLoad]) {
         let is_stalled = self.samples.is_stalled(sample);
         let delay = self.samples.possible_delay(sample, host);
         if steady.contains(&sample.intended) {
@@ -318,7 +318,7 @@ impl Collectors {
                 if let Some(sample) = sample.filter(|it| load.contains(&it.intended)) {
                     collector.thinner.add(&sample);
                     if let Some(baseline) = collector.baseline.as_ref().filter(|_| sample.intended >= steady_end) {
-                        collector.suspects.add(&sample, baseline, &history.host);
+                        collector.suspects.add(&sample, baseline);
                     }
                     collector.latest = sample.intended;
                 }

@@ -5,20 +5,17 @@
 
 use std::{ops::Range, time::Duration};
 
-use firedrill_core::{base::Nanos, history::HostSample};
+use firedrill_core::base::Nanos;
 
 use super::{
     baseline::{Baseline, STEADY_LAG_MAX},
     outage::WINDOW,
     sample::StoredSample,
 };
-use crate::window::host::delay_during;
+use crate::window::{HostLoad, host::delay_during};
 
 /// A server is assumed to be idle for at least this share of the time, in which it works off a queue.
 const IDLE_MIN: f64 = 0.05;
-/// On a host that stays busy, this share of the operations may be slower than the steady p99, and this many more in a burst.
-const SLOWER_SHARE_MAX: f64 = 0.1;
-const SLOWER_BURST_MAX: f64 = 10.0;
 
 /// What the steady phase leaves open about a baseline.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -66,7 +63,7 @@ impl Disturbances {
 
     /// Takes the next sample in the order of `intended`, and the part of its lag that is a stall. Returns the most that the
     /// disturbances can have added to its latency.
-    pub(super) fn delay_of(&mut self, sample: &StoredSample, stall: Duration, host: &[HostSample]) -> Duration {
+    pub(super) fn delay_of(&mut self, sample: &StoredSample, stall: Duration, host: &[HostLoad]) -> Duration {
         let (now, previous) = (sample.intended, self.latest.replace(sample.intended));
         let drained = now.since(previous.unwrap_or(now)).mul_f64(IDLE_MIN);
         self.queue = self.queue.saturating_sub(drained);
@@ -99,30 +96,19 @@ pub(crate) struct Suspects {
 #[derive(Clone, Default)]
 pub(super) struct SuspectFinder {
     pub(super) found: Vec<Suspects>,
-    /// By how many the recent operations that were slower than the steady p99 and the calm limit exceed their usual share.
-    slower_excess: f64,
 }
 
 impl SuspectFinder {
-    /// Takes the next sample after the steady phase, in the order of `intended`.
-    pub(super) fn add(&mut self, sample: &StoredSample, baseline: &Baseline, host: &[HostSample]) {
+    /// Takes the next sample after the steady phase, in the order of `intended`. A host that stays busy clears no operation: the
+    /// host may have delayed it, but so may the fault.
+    pub(super) fn add(&mut self, sample: &StoredSample, baseline: &Baseline) {
         let (doubts, now) = (&baseline.doubts, sample.intended);
         if !sample.ok {
             return self.note(doubts.allows_errors, false, now);
         }
-        let latency = sample.latency().saturating_sub(sample.lag);
-        let exceeds = |limit: Duration| latency > limit && latency > limit + delay_during(host, now..sample.done);
-        if let Some(limit) = doubts.calm_limit {
-            // A host that stays busy explains some slow operations, but not that many are slower than before.
-            let excess = self.slower_excess + f64::from(latency > limit.max(baseline.p99)) - SLOWER_SHARE_MAX;
-            self.slower_excess = excess.clamp(0.0, 2.0 * SLOWER_BURST_MAX);
-            let is_lasting = self.slower_excess > SLOWER_BURST_MAX && latency > limit;
-            self.note(
-                (is_lasting || exceeds(limit)) && sample.latency() <= baseline.p99_max,
-                false,
-                now,
-            );
-        }
+        let exceeds = |limit: Duration| sample.latency().saturating_sub(sample.lag) > limit;
+        let may_be_slow = doubts.calm_limit.is_some_and(exceeds) && sample.latency() <= baseline.p99_max;
+        self.note(may_be_slow, false, now);
         self.note(doubts.calm_backlog_limit.is_some_and(exceeds), true, now);
     }
 
