@@ -56,7 +56,6 @@ pub struct HistoryBuilder {
     history: History,
     /// In the order of the history's systems.
     feeds: Vec<Feed>,
-    host: host::HostObserver,
     phases: Vec<PhaseEvent>,
     faults: Vec<FaultEvent>,
     migrations: Vec<MigrationEvent>,
@@ -148,7 +147,6 @@ impl HistoryBuilder {
                 ended: Nanos(0),
             },
             feeds: Vec::new(),
-            host: host::HostObserver::default(),
             phases: Vec::new(),
             faults: Vec::new(),
             migrations: Vec::new(),
@@ -350,7 +348,7 @@ impl HistoryBuilder {
             }
             Event::Host(event) => {
                 let phase_start = self.phases.last().map_or(Nanos(0), |it| it.at);
-                self.host.add(&mut self.history.host, event, phase_start);
+                host::add_sample(&mut self.history.host, event, phase_start);
             }
             Event::Harness(event) => {
                 for feed in &mut self.feeds {

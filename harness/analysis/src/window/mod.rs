@@ -43,7 +43,6 @@ pub use copies::CopyDefect;
 pub use deliveries::{Arrival, ArrivedItem, Delivery, Device, Stream};
 pub use extension::{HistoryExtension, RegisteredExtension};
 pub use health::{HealthPeriod, NodeHealth};
-pub use host::HostLoad;
 pub use input::{DeviceEvent, Entry, Input, SeenItem, Source};
 pub use items::{Attempt, AttemptLabels, AttemptSubject, CommitStatus, Finished, Item, LogicalOp};
 pub use name::Name;

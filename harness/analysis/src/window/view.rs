@@ -9,8 +9,8 @@ use std::{
 use firedrill_core::{
     base::{LookupMap, Nanos},
     history::{
-        Custom, CustomEvent, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind, Header, Migration, Notification,
-        Observed, Phase, Phases, ProcessEvent, SessionChange, TraceIds,
+        Custom, CustomEvent, Event, FaultWindow, Guarantee, HarnessEvent, HarnessKind, Header, HostSample, Migration,
+        Notification, Observed, Phase, Phases, ProcessEvent, SessionChange, TraceIds,
     },
     plan::RecordedPlan,
 };
@@ -39,7 +39,7 @@ pub struct History {
     /// Events about the harness itself.
     pub harness: Vec<HarnessEvent>,
     /// The host's load, in time order. Consecutive samples without a sign of overload are merged.
-    pub host: Vec<super::HostLoad>,
+    pub host: Vec<HostSample>,
     /// The violations that the run reported while it went on, as recorded. No check reads them.
     pub violations: Vec<firedrill_core::history::Violation>,
     /// The systems, by name.

@@ -36,45 +36,6 @@ pub(super) fn merge(base: &mut Value, patch: &Value) {
     *base = merged.into();
 }
 
-/// Returns whether the value at `path`, such as `load[0].request.expect`, is sent to a program or compared with its answer.
-pub(super) fn is_for_a_program(path: &str) -> bool {
-    let mut keys = path.split(['.', '[']);
-    keys.any(|key| matches!(key, "system" | "systems" | "sweep" | "request" | "command"))
-}
-
-/// Turns the fractions that are [for a program](is_for_a_program) into text, and other such numbers that would be written back
-/// differently. An argument or an expected answer such as `1.10` or `0x10` thus stays as it was written.
-pub(super) fn keep_spelling(file: &mut Value, text: &str) {
-    fn visit(value: &mut Value, path: &mut Vec<String>, outline: &Outline, text: &str) {
-        let children: Vec<(String, &mut Value)> = match value {
-            // Other kinds of system have real fractions.
-            Value::Object(map) if is_system(path) && map.get("kind").is_some_and(|kind| kind != "command") => return,
-            Value::Object(map) => map.iter_mut().map(|(key, child)| (key.clone(), child)).collect(),
-            Value::Array(list) => (0u32..).map(|index| index.to_string()).zip(list).collect(),
-            Value::Number(_) | Value::Bool(_) if is_for_a_program(&path.join(".")) => {
-                let plain = value.to_string();
-                let written = outline.token(path, text).unwrap_or(&plain);
-                if value.is_f64() || written != plain {
-                    *value = written.into();
-                }
-                return;
-            }
-            _ => return,
-        };
-        for (key, child) in children {
-            path.push(key);
-            visit(child, path, outline, text);
-            path.pop();
-        }
-    }
-    fn is_system(path: &[String]) -> bool {
-        matches!(path, [key] if key == "system") || matches!(path, [key, _] if key == "systems")
-    }
-    if let Some(outline) = Outline::parse(text, options()) {
-        visit(file, &mut Vec::new(), &outline, text);
-    }
-}
-
 /// Parses the merged scenario `value`. Each error is located in the first of `sources` that has the most of its path.
 pub(super) fn read_merged(
     path: &str,

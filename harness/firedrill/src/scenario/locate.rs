@@ -44,16 +44,6 @@ impl Outline {
         }
         (path, !reached(&value.referenced))
     }
-
-    /// Returns the unquoted scalar at `path` as it is written in `text`, unless it is an alias.
-    pub(super) fn token<'a>(&self, path: &[String], text: &'a str) -> Option<&'a str> {
-        let (location, depth) = self.find(path, false);
-        let index = |position: u64| usize::try_from(position).ok()?.checked_sub(1);
-        let line = text.lines().nth(index(location.line())?)?;
-        let (start, _) = line.char_indices().nth(index(location.column())?)?;
-        let token = line[start..].split([' ', '\t', ',', ']', '}']).next()?;
-        (depth == path.len() && !token.starts_with(['*', '&', '!'])).then_some(token)
-    }
 }
 
 impl<'de> Deserialize<'de> for Children {

@@ -25,6 +25,7 @@ mod reader;
 mod register;
 mod rules;
 mod schema;
+mod spelling;
 mod step;
 mod sweep;
 mod system;

@@ -7,13 +7,14 @@ use serde_json::{Value, json};
 
 use super::{
     error::ScenarioError,
-    layers::{Source, keep_spelling, merge, read_merged},
+    layers::{Source, merge, read_merged},
     model::{PortableEntry, TimelineEntry, VERSION},
     parser::{LoadedScenario, read_text},
     paths::value_at,
     preset::{self, Preset},
     reader::read,
     rules::Driver,
+    spelling::keep_spelling,
     untyped,
 };
 

@@ -11,11 +11,12 @@ use serde_json::{Value, json};
 
 use super::{
     error::ScenarioError,
-    layers::{Source, keep_spelling, merge, read_merged},
+    layers::{Source, merge, read_merged},
     locate::locate,
     model::VERSION,
     parser::{LoadedScenario, options, read_text},
     rules::Driver,
+    spelling::keep_spelling,
     untyped,
 };
 

@@ -6,8 +6,8 @@
 use firedrill_core::base::did_you_mean;
 
 use super::{
-    error::ScenarioError, layers::keep_spelling, model::SCALED, parser::LoadedScenario, paths::place_at, reader::read,
-    untyped,
+    error::ScenarioError, model::SCALED, parser::LoadedScenario, paths::place_at, reader::read,
+    spelling::keep_spelling, untyped,
 };
 
 impl LoadedScenario {

@@ -6,10 +6,11 @@ use serde_json::Value;
 
 use super::{
     error::ScenarioError,
-    layers::{Source, keep_spelling, read_merged},
+    layers::{Source, read_merged},
     parser::{BYTES_MAX, LoadedScenario, decode, parse, read_text},
     preset,
     rules::Driver,
+    spelling::keep_spelling,
     untyped,
 };
 
@@ -108,6 +109,19 @@ mod tests {
             let command = &scenario["steps"][0]["exec"]["command"];
             assert_eq!(*command, serde_json::json!(["chmod", "0x10", "0.5"]));
         }
+    }
+
+    #[test]
+    fn alias_keeps_the_spelling_of_its_anchor() {
+        let text = "version: 2\nname: x\ndescription: X.\n\
+                    system: { kind: command, nodes: 1, ready: { tcp: client }, client: http, command: &all [web, &one 1.10] }\n\
+                    load: [{ request: { expect: *one, status: [0xC8] }, rate: 1/s }]\n\
+                    steps: [{ at: 1s, exec: { on: all, command: *all } }]";
+        let loaded = read("x.yaml", text).unwrap_or_else(|error| panic!("{error}"));
+        let scenario = serde_json::json!(loaded.scenario);
+        assert_eq!(scenario["load"][0]["request"]["expect"], "1.10");
+        assert_eq!(scenario["load"][0]["request"]["status"][0], 200);
+        assert_eq!(scenario["steps"][0]["exec"]["command"][1], "1.10");
     }
 
     #[test]

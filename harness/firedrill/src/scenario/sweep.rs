@@ -6,13 +6,13 @@ use serde_json::Value;
 
 use super::{
     error::ScenarioError,
-    layers::{is_for_a_program, keep_spelling},
     locate::locate,
     parser::{LoadedScenario, options},
     paths::{Segment, segments},
     preset,
     reader::read,
     rules::Driver,
+    spelling::{is_for_a_program, keep_spelling},
     untyped,
 };
 

@@ -2,7 +2,10 @@
 
 use std::{ops::Range, time::Duration};
 
-use firedrill_core::base::{Nanos, Reorder, millis};
+use firedrill_core::{
+    base::{Nanos, Reorder, millis},
+    history::HostSample,
+};
 
 use crate::{
     metrics::{
@@ -14,7 +17,7 @@ use crate::{
             sample_index::SampleIndex,
         },
     },
-    window::{HostLoad, host::processor_delay_ms},
+    window::host::processor_delay_ms,
 };
 
 /// A backlog that forms after the heal counts if it lasts this long and exceeds twice the usual level. Less is jitter.
@@ -205,7 +208,7 @@ impl BacklogBuilder {
 /// for the last time, to its highest level of the steady phase. `None` without a heal or without acknowledged messages.
 pub(crate) fn drained(
     harness_lag: &HarnessLag,
-    host: &[HostLoad],
+    host: &[HostSample],
     episode: &Episode,
     samples: &SampleIndex<'_>,
     backlog: Option<&Backlog>,

@@ -7,7 +7,7 @@ use firedrill_core::{
         Nanos,
         expr::{Metric, Op},
     },
-    history::{Class, p99_max},
+    history::{Class, HostSample, p99_max},
 };
 
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
             sample::{ALL_CLIENTS, Sample, StoredSample, count},
         },
     },
-    window::{History, HostLoad},
+    window::History,
 };
 
 /// The default minimum success ratio.
@@ -126,7 +126,7 @@ impl SteadySamples {
 
     /// Takes the next sample in the order of `intended`. Returns the most that the harness and the host can have added to its
     /// latency.
-    pub(crate) fn possible_delay(&mut self, sample: &StoredSample, host: &[HostLoad]) -> Duration {
+    pub(crate) fn possible_delay(&mut self, sample: &StoredSample, host: &[HostSample]) -> Duration {
         let stall = sample.lag.saturating_sub(self.usual_lag);
         self.usual_lag + self.disturbances.delay_of(sample, stall, host)
     }
