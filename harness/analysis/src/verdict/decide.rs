@@ -175,7 +175,7 @@ fn doubt_finding(
         let overloaded = overload
             .filter(|it| it.is_severe())
             .map(|_| "the host was overloaded".to_owned());
-        let too_slow = validity::timed_out(history)
+        let too_slow = validity::harm_by_harness(history)
             .or(overloaded)
             .filter(|_| policy.depends_on_speed);
         let unexplained = || validity::unexplained_outage(history, recovery).filter(|_| policy.attributes_outages);
@@ -199,7 +199,7 @@ fn judge_budgets(
     if let Some(why) = validity::why_metrics_invalid(measured.history, &measured.metrics.load) {
         // Neither shed load nor an unsteady baseline loses a message. A node that the harness gave up on may only seem to have
         // lost one.
-        let doubts_loss = validity::timed_out(measured.history).is_some();
+        let doubts_loss = validity::harm_by_harness(measured.history).is_some();
         for (_, _, budget) in
             exceeded(&mut budgets).filter(|(_, expr, _)| doubts_loss || expr.metric.id != Metric::Lost)
         {

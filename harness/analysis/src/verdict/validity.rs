@@ -71,7 +71,7 @@ pub(crate) fn timing_problems(
 /// checks stand.
 pub(crate) fn why_metrics_invalid(history: &History, load: &LoadTally) -> Option<String> {
     let mut problems = Vec::from_iter(driver_failure(history));
-    problems.extend(timed_out(history));
+    problems.extend(harm_by_harness(history));
     if history.has_event(HarnessKind::NotSteady) {
         problems.push("the steady state was never reached".to_owned());
     }
@@ -86,9 +86,11 @@ pub(crate) fn why_metrics_invalid(history: &History, load: &LoadTally) -> Option
     problems.into_iter().next()
 }
 
-/// Returns the first line of the first start or stop timeout, after which a node may be down because of the harness.
-pub(crate) fn timed_out(history: &History) -> Option<String> {
-    let event = history.harness.iter().find(|it| it.kind == HarnessKind::TimedOut)?;
+/// Returns the first line of the first event after which a node may be down because of the harness: a start or stop that timed
+/// out, or a distorted fault.
+pub(crate) fn harm_by_harness(history: &History) -> Option<String> {
+    let mut events = history.harness.iter();
+    let event = events.find(|it| matches!(it.kind, HarnessKind::TimedOut | HarnessKind::Distorted))?;
     event.text.lines().next().map(str::to_owned)
 }
 
@@ -389,7 +391,8 @@ fn check_recovered(history: &History, system: &str, recovered: &SystemRecovery, 
             ));
         }
         // After a start timeout there is no heal to count from, and the timeout is the reason given.
-        let not_after_heal = row.time_to_recover_after_heal_ms == Measurement::Never && timed_out(history).is_none();
+        let not_after_heal =
+            row.time_to_recover_after_heal_ms == Measurement::Never && harm_by_harness(history).is_none();
         if not_after_heal || row.time_to_recover_ms == Measurement::Never {
             problems.push(format!(
                 "{} of {system} did not return to its baseline before the run ended",

@@ -7,6 +7,8 @@ use std::{
 };
 
 use elf::{ElfStream, abi::PT_INTERP, endian::AnyEndian};
+use nix::libc::{CLOCK_REALTIME, TFD_TIMER_ABSTIME};
+use procfs::process::FDTarget;
 
 /// Returns why libfaketime cannot work for the executable at `path`, as a predicate such as `is statically linked`.
 /// Returns `None` if it can, or if that is unknown, as for a script.
@@ -50,6 +52,8 @@ pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Optio
         "is on the FUSE disk and cannot be inspected"
     } else if let Some(reason) = unsupported(&exe) {
         reason
+    } else if has_wall_clock_deadline(pid) {
+        "has a timerfd with a deadline on the wall clock, which the kernel compares with the real time"
     } else if !has_started || maps.contains(&*library.to_string_lossy()) {
         return None;
     } else {
@@ -58,8 +62,29 @@ pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Optio
     Some(format!("`{}` (pid {pid}) {reason}", program.display()))
 }
 
+/// Returns whether process `pid` has a timerfd that was last set to an absolute time of `CLOCK_REALTIME`.
+fn has_wall_clock_deadline(pid: u32) -> bool {
+    let descriptors = crate::procfs::process(pid).and_then(|process| process.fd().ok());
+    let descriptors = descriptors.into_iter().flatten().flatten();
+    let mut timers = descriptors.filter(|it| matches!(&it.target, FDTarget::AnonInode(kind) if kind == "[timerfd]"));
+    timers.any(|timer| {
+        let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", timer.fd)).unwrap_or_default();
+        let field = |name: &str| {
+            info.lines()
+                .find_map(|line| line.strip_prefix(name)?.trim().parse::<i32>().ok())
+        };
+        field("clockid:") == Some(CLOCK_REALTIME)
+            && field("settime flags:").is_some_and(|it| it & TFD_TIMER_ABSTIME != 0)
+    })
+}
+
 #[cfg(test)]
 mod tests {
+    use nix::sys::{
+        time::TimeSpec,
+        timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags},
+    };
+
     use super::*;
 
     /// Returns the result for a copy of the shell after `edit`.
@@ -90,11 +115,22 @@ mod tests {
     }
 
     #[test]
-    fn process_without_the_library_is_unaffected() {
+    fn process_without_the_library_or_with_a_wall_clock_deadline_is_unaffected() {
         let own = std::process::id();
         let reason = unaffected(own, Path::new("/run/libfaketime.so"), None).unwrap();
         assert!(reason.contains("has not loaded libfaketime"), "{reason}");
         assert_eq!(unaffected(own, &std::env::current_exe().unwrap(), None), None);
         assert_eq!(unaffected(u32::MAX, Path::new("/run/libfaketime.so"), None), None);
+
+        for (clock, flags, is_unaffected) in [
+            (ClockId::CLOCK_REALTIME, TimerSetTimeFlags::TFD_TIMER_ABSTIME, true),
+            (ClockId::CLOCK_REALTIME, TimerSetTimeFlags::empty(), false),
+            (ClockId::CLOCK_MONOTONIC, TimerSetTimeFlags::TFD_TIMER_ABSTIME, false),
+        ] {
+            let timer = TimerFd::new(clock, TimerFlags::TFD_CLOEXEC).unwrap();
+            timer.set(Expiration::OneShot(TimeSpec::new(60, 0)), flags).unwrap();
+            let reason = unaffected(own, &std::env::current_exe().unwrap(), None);
+            assert_eq!(reason.is_some(), is_unaffected, "{clock:?}, {flags:?}: {reason:?}");
+        }
     }
 }

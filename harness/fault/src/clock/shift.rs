@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use firedrill_backend::{Backend, BackendError, clock::ClockWatch};
-use firedrill_core::base::virtual_time;
+use firedrill_core::{base::virtual_time, history::HarnessKind};
 
 use super::offset::ClockOffset;
 use crate::prelude::*;
@@ -35,15 +35,19 @@ pub(super) async fn inspect(fault: &FaultContext) -> Result<(), BoxError> {
         let inspect = move || backend.wall_clocks()?.unaffected(&name, &backend.pids()?.pids(&name)?);
         match virtual_time::blocking(inspect).await? {
             Ok(None) | Err(BackendError::NotRunning { .. }) => {}
-            Ok(Some(reason)) => return Err(cannot_shift(node, &reason).into()),
+            Ok(Some(reason)) => return Err(record_unshifted(fault, node, &reason).into()),
             Err(error) => return Err(error.into()),
         }
     }
     Ok(())
 }
 
-fn cannot_shift(node: &str, reason: &str) -> String {
-    format!("the clock of {node} cannot be shifted: {reason}")
+/// Records and describes that a part of `node` runs on the real time. No real machine has two wall clocks, so the system is not
+/// blamed for what follows.
+fn record_unshifted(fault: &FaultContext, node: &str, reason: &str) -> String {
+    let problem = format!("the clock of {node} cannot be shifted: {reason}");
+    fault.nodes().note(HarnessKind::Distorted, problem.clone());
+    problem
 }
 
 /// When [`Watch::run`] returns.
@@ -106,7 +110,8 @@ impl Watch {
                             false => drop(self.unread.entry(node.clone()).or_default()),
                         }
                         if let Some(reason) = unaffected.filter(|_| self.is_complete) {
-                            fault.record_inconclusive(&format!("was incomplete: {}", cannot_shift(node, &reason)));
+                            let problem = record_unshifted(&fault, node, &reason);
+                            fault.record_inconclusive(&format!("was incomplete: {problem}"));
                             self.is_complete = false;
                         }
                     }

@@ -285,6 +285,8 @@ pub(super) fn clock_fault_that_the_server_does_not_see_is_inconclusive() {
     ];
     let scenario = scenario("idle,idle,idle", json!([skew("n1"), skew("n2"), skew("n3"), restart]));
     let scenario = scenario.system(json!({ "command": ["sh", "-c", script, program()] }));
+    // The system is not blamed for a budget either, because n3 had two clocks.
+    let scenario = scenario.with(json!({ "expect": { "slo": ["request.success < 50%"] } }));
     let log = scenario.expect(5, &expected).log("n1");
     let times = log
         .lines()

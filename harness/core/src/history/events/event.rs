@@ -816,6 +816,8 @@ pub enum HarnessKind {
     Failure,
     /// An admin operation did not end as expected within its timeout.
     OperationTimedOut,
+    /// A fault had an effect that the real failure would not have, so later unavailability may be the harness's doing.
+    Distorted,
 }
 
 /// One request to a node that was out of service. It is not part of the load.
