@@ -11,7 +11,7 @@ use std::{
 };
 
 use firedrill_core::{
-    base::{Nanos, RunClock},
+    base::{Nanos, RunClock, millis},
     history::{Event, HostSample, Recorder},
 };
 use nix::{
@@ -26,6 +26,10 @@ use procfs::{
 };
 
 const INTERVAL: Duration = Duration::from_millis(500);
+/// The pressure alone is read this often, because an average over the whole interval hides a short burst.
+const STEP: Duration = Duration::from_millis(25);
+/// A step is saturated if some task waited for a processor for this share of it.
+const SATURATED_MIN: f64 = 0.9;
 /// A thread is busy if it is runnable, and still is at each of this many further looks.
 const LOOKS: usize = 3;
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
@@ -54,9 +58,16 @@ impl HostWatch {
         let (stop, stopped) = sync_channel(1);
         let watch = move || {
             let mut before = sampler.read(clock.now());
-            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            let mut saturation = Saturation::default();
+            saturation.add(before.at, before.pressure_us);
+            while stopped.recv_timeout(STEP) == Err(RecvTimeoutError::Timeout) {
+                saturation.add(clock.now(), pressure_us());
+                if clock.now().since(before.at) < INTERVAL {
+                    continue;
+                }
                 let now = sampler.read(clock.now());
                 let mut sample = now.since(&before);
+                sample.saturated_ms = millis(std::mem::take(&mut saturation.total)).round();
                 let pause = || clock.block_until(clock.now().plus(LOOK_INTERVAL));
                 sample.other_threads = is_contended(&sample).then(|| busy_threads(sampler.others(), pause));
                 recorder.record(Event::Host(sample));
@@ -73,6 +84,30 @@ impl Drop for HostWatch {
         let _ = self.stop.try_send(());
         // A panic in the thread has already been printed.
         let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Returns for how many microseconds some task has waited for a processor since the host started.
+fn pressure_us() -> Option<u64> {
+    CpuPressure::current().ok().map(|it| it.some.total)
+}
+
+/// Adds up the saturated steps.
+#[derive(Default)]
+struct Saturation {
+    /// The time of the latest reading, and its [`pressure_us`].
+    latest: Option<(Nanos, u64)>,
+    total: Duration,
+}
+
+impl Saturation {
+    fn add(&mut self, at: Nanos, pressure_us: Option<u64>) {
+        if let (Some((from, before)), Some(now)) = (self.latest, pressure_us)
+            && Duration::from_micros(now.saturating_sub(before)) >= at.since(from).mul_f64(SATURATED_MIN)
+        {
+            self.total += at.since(from);
+        }
+        self.latest = pressure_us.map(|it| (at, it));
     }
 }
 
@@ -149,7 +184,7 @@ impl Sampler {
     fn read(&mut self, at: Nanos) -> Counters {
         let mut counters = Counters {
             at,
-            pressure_us: CpuPressure::current().ok().map(|it| it.some.total),
+            pressure_us: pressure_us(),
             ..Counters::default()
         };
         let processes = self.own_processes();
@@ -269,6 +304,7 @@ impl Counters {
             other_processors: others.map(|ticks| ratio(ticks * u64::from(self.processors), total)),
             other_threads: None,
             cpu_pressure: pressure.map(|(now, before)| ratio(now.saturating_sub(before), elapsed_us).min(1.0)),
+            saturated_ms: 0.0,
             run_queue_ms: waits.max().map(|ns| ratio(ns, 1_000_000)),
             steal: ratio(self.steal.saturating_sub(before.steal), total),
             disk_latency_ms: latencies.reduce(f64::max),
@@ -309,6 +345,7 @@ mod tests {
             other_processors: Some(1.4),
             other_threads: None,
             cpu_pressure: None,
+            saturated_ms: 0.0,
             run_queue_ms: Some(120.0),
             steal: 0.1,
             disk_latency_ms: Some(200.0),
@@ -317,6 +354,20 @@ mod tests {
         assert_eq!(now.since(&before), expected);
         now.own = 400;
         assert_eq!(now.since(&before).other_processors, None);
+    }
+
+    #[test]
+    fn burst_is_saturated_but_even_pressure_is_not() {
+        let total_ms = |waited_ms: [u64; 4]| {
+            let (mut saturation, mut pressure_us) = (Saturation::default(), 7_000_000);
+            saturation.add(Nanos(0), Some(pressure_us));
+            for (step, ms) in (1..).zip(waited_ms) {
+                pressure_us += ms * 1000;
+                saturation.add(Nanos::from_millis(25 * step), Some(pressure_us));
+            }
+            saturation.total.as_millis()
+        };
+        assert_eq!([[3, 25, 24, 0], [13; 4]].map(total_ms), [50, 0]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use firedrill_core::{
         expr::{EVERY_FAULT, Expr, Metric, Scope, Unit},
         millis,
     },
-    history::{Class, Phase},
+    history::{Class, HostSample, Phase},
 };
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
     },
     verdict::budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
     window::{
-        History, HostLoad,
+        History,
         host::{cpu_delay_ms, delay_ms, length_ms, slow_disk_ms, steal},
     },
 };
@@ -79,10 +79,10 @@ impl Overload {
         let from = history.phases.start(Phase::Steady).unwrap_or_default();
         let samples = history.host.iter();
         let samples = samples.filter(|it| it.at > from.max(it.from) && it.from < history.tear_down());
-        let sampled_ms: f64 = samples.clone().map(|it| length_ms(it)).sum();
+        let sampled_ms: f64 = samples.clone().map(length_ms).sum();
         let own_rate = samples.clone().map(|it| it.own_disk_bytes as f64).sum::<f64>() / (sampled_ms / 1e3);
-        let disk = |it: &HostLoad| slow_disk_ms(it).filter(|_| own_rate < OWN_DISK_RATE_MAX);
-        let interval = |it: &HostLoad| {
+        let disk = |it: &HostSample| slow_disk_ms(it).filter(|_| own_rate < OWN_DISK_RATE_MAX);
+        let interval = |it: &HostSample| {
             Some(Interval {
                 during: it.from..it.at,
                 lost_ms: delay_ms(it, disk(it))?,
@@ -180,20 +180,16 @@ impl Overload {
         floors.fold(0.0, f64::max)
     }
 
-    /// Returns whether a whole outage of the budget's class lies in a time of overload. Such an outage may be only the host's
+    /// Returns whether the host was overloaded during an outage of the budget's class. Such an outage may be only the host's
     /// delay, and yet count as a relapse long after the fault.
-    fn covers_an_outage(&self, recovery: &BTreeMap<String, SystemRecovery>, expr: &Expr) -> bool {
+    fn meets_an_outage(&self, recovery: &BTreeMap<String, SystemRecovery>, expr: &Expr) -> bool {
         let classes = recovery.values().flat_map(|it| &it.downtime);
         let mut outages = classes
             .filter(|(class, _)| expr.is_about(**class))
             .flat_map(|(_, it)| it);
-        let stretches = self.intervals.chunk_by(|a, b| a.during.end == b.during.start);
-        let stretches = Vec::from_iter(stretches.map(|it| it[0].during.start..it[it.len() - 1].during.end));
-        outages.any(|outage| {
-            // Operations that were scheduled before the overload, or that queued behind it, are delayed too.
-            let begun = stretches.partition_point(|it| it.start <= outage.from.plus(BLIP_MAX));
-            let overloaded_until = stretches[..begun].last().map(|it| it.end.plus(BLIP_MAX));
-            outage.to.is_some() && outage.to <= overloaded_until
+        outages.any(|it| {
+            it.to
+                .is_some_and(|to| self.lost_ms(&(it.from..to.plus(BLIP_MAX))) > 0.0)
         })
     }
 
@@ -238,7 +234,7 @@ impl Overload {
                     |low| expr.holds((low - self.length_ms()).max(0.0)),
                 );
             let may_be_slowness =
-                expr.metric.scope == Scope::Recovery && (may_be_prolonged || self.covers_an_outage(recovery, &expr));
+                expr.metric.scope == Scope::Recovery && (may_be_prolonged || self.meets_an_outage(recovery, &expr));
             let mut is_slowness = || {
                 let relaxed =
                     &relaxed.get_or_insert_with(|| evaluate_budgets(measured, &self.relaxed(measured)))[index];

@@ -14,7 +14,9 @@ const OTHERS_MIN: f64 = 0.65;
 /// That share if the rest is not enough, so that a thread of the run waits most of the time.
 const OTHERS_MIN_IF_WAITING: f64 = 0.25;
 const PRESSURE_MIN: f64 = 0.25;
-const STEAL_MIN: f64 = 0.2;
+/// In a burst of other programs, a thread of the run waits for at least this long.
+const BURST_WAIT_MS_MIN: f64 = 20.0;
+const STEAL_MIN: f64 = 0.1;
 const DISK_LATENCY_MS_MIN: f64 = 100.0;
 /// The number of consecutive disk requests that one operation is assumed to wait for.
 const DISK_REQUESTS: f64 = 4.0;
@@ -23,7 +25,8 @@ pub(crate) fn length_ms(sample: &HostSample) -> f64 {
     millis(sample.at.since(sample.from))
 }
 
-/// Returns the delay from other programs' use of the processors, if they wanted most and tasks had to wait.
+/// Returns the delay from other programs' use of the processors, if they wanted most and tasks had to wait. They may have
+/// wanted most only in a burst. For example, taking all processors for 120 ms is only a quarter of a sample of 500 ms.
 pub(crate) fn cpu_delay_ms(sample: &HostSample) -> Option<f64> {
     let pressure = sample
         .cpu_pressure
@@ -33,7 +36,15 @@ pub(crate) fn cpu_delay_ms(sample: &HostSample) -> Option<f64> {
     let is_waiting = sample.run_queue_ms > Some(length_ms(sample) / 2.0);
     let share = if is_waiting { OTHERS_MIN_IF_WAITING } else { OTHERS_MIN };
     let is_busy = is_crowded || sample.other_processors? >= f64::from(sample.processors) * share;
-    (is_busy && pressure >= PRESSURE_MIN).then(|| sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)))
+    if is_busy && pressure >= PRESSURE_MIN {
+        return Some(sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)));
+    }
+    let others_ms = sample.other_processors? * length_ms(sample);
+    let is_burst = sample.saturated_ms > 0.0
+        && others_ms >= sample.saturated_ms * f64::from(sample.processors) * OTHERS_MIN
+        && sample.run_queue_ms? >= BURST_WAIT_MS_MIN;
+    // Several threads of the run may have waited in turn, so the burst can be longer than the wait of any one of them.
+    is_burst.then_some(sample.run_queue_ms?.max(pressure * length_ms(sample)))
 }
 
 /// Returns the share of the time that the hypervisor took, if it is large.

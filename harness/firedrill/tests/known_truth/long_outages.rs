@@ -9,13 +9,16 @@ use crate::{
 #[tokio::test]
 async fn harmless_fault_during_an_outage_leaves_the_truth_in_every_interval() {
     let mut problems = Vec::new();
-    for (seed, effect, scope) in [
-        (0, Effect::Refuse, Scope::All),
-        (1, Effect::Refuse, Scope::All),
-        (2, Effect::Hold, Scope::All),
-        (3, Effect::Hold, Scope::Key(1)),
-        (4, Effect::Refuse, Scope::Key(1)),
-        (5, Effect::Errors(5), Scope::All),
+    for (seed, effect, scope, second_after) in [
+        (0, Effect::Refuse, Scope::All, 2700.0),
+        (1, Effect::Refuse, Scope::All, 2700.0),
+        (2, Effect::Hold, Scope::All, 2700.0),
+        (3, Effect::Hold, Scope::Key(1), 2700.0),
+        (4, Effect::Refuse, Scope::Key(1), 2700.0),
+        (5, Effect::Errors(5), Scope::All, 2700.0),
+        // No operation has exceeded the latency limit of 1 s when the second fault begins.
+        (6, Effect::Hold, Scope::All, 800.0),
+        (9, Effect::Hold, Scope::Key(1), 800.0),
     ] {
         let mut script = Script::with_hidden_relapse(seed);
         script.kind = Kind::Store;
@@ -24,7 +27,7 @@ async fn harmless_fault_during_an_outage_leaves_the_truth_in_every_interval() {
         (first.lasts, first.windows) = (500.0, vec![(0.0, 6000.0)]);
         // The target follows only the latest fault's script, so the second one has the rest of the same window.
         let mut second = first.clone();
-        (second.at, second.windows) = (first.at + 2700.0, vec![(0.0, 3300.0)]);
+        (second.at, second.windows) = (first.at + second_after, vec![(0.0, 6000.0 - second_after)]);
         let control = Run::of(script.clone()).await;
         script.faults.push(second);
         let both = Run::of(script).await;

@@ -420,6 +420,7 @@ fn idle() -> HostSample {
 fn bursts() -> [HostSample; 3] {
     let own = HostSample {
         cpu_pressure: Some(0.28),
+        saturated_ms: 100.0,
         run_queue_ms: Some(75.0),
         ..idle()
     };
@@ -454,6 +455,22 @@ fn short_burst_on_the_host_in_the_steady_phase_hides_no_slowdown() {
     });
     // The system's own pauses are part of its baseline.
     assert_eq!(exits, [Exit::Inconclusive, Exit::Inconclusive, Exit::Pass]);
+}
+
+#[test]
+fn repeated_bursts_on_the_host_decide_no_budget() {
+    let verdict = |script: &Script, budget, bursts_ms: Range<u64>, slow_ms| {
+        let analysis = on_host(script, budget, &idle(), |events| {
+            bursts_ms
+                .step_by(500)
+                .for_each(|at| add_burst(events, at, &bursts()[0]));
+            slow_down(events, slow_ms, 150);
+        });
+        analysis.budgets[0].verdict
+    };
+    let hidden = verdict(&with_derived_limits(), "send.downtime < 1s", 0..4000, 5000..8000);
+    let relapse = verdict(&script(), "send.time_to_recover < 2s", 9000..12_000, 0..0);
+    assert_eq!([hidden, relapse], [BudgetVerdict::Unknown; 2]);
 }
 
 /// The fault's outage lasts from 5 s to 6.2 s.

@@ -314,6 +314,13 @@ impl Baseline {
     pub(crate) fn onset(&self, sample: &Sample<'_>) -> Nanos {
         self.noticed_at(sample).max(sample.intended.plus(sample.lag))
     }
+
+    /// Returns when an operation became unusual: at its [onset](Self::onset), or once it had waited for longer than the normal
+    /// latency. With a required p99 of 1 s, that can be almost 1 s before the onset.
+    pub(crate) fn unusual_from(&self, sample: &Sample<'_>) -> Nanos {
+        let overdue = sample.intended.plus(sample.lag + self.normal_latency());
+        self.onset(sample).min(overdue)
+    }
 }
 
 /// Returns the strictest success ratio and p99 that the scenario requires in the steady state. The strictest condition counts.

@@ -7,7 +7,7 @@ use std::{cell::LazyCell, ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{LookupMap, Nanos},
-    history::{Class, Phase, Trigger},
+    history::{Class, HostSample, Phase, Trigger},
 };
 use smallvec::SmallVec;
 
@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     metrics::Quantiles,
-    window::{History, HostLoad, SystemView},
+    window::{History, SystemView},
 };
 
 /// A segment is closed no sooner than this after its start, so most runs are a single segment.
@@ -130,7 +130,7 @@ impl Normal {
         }
     }
 
-    fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>, first_fault: Option<Nanos>, host: &[HostLoad]) {
+    fn add(&mut self, sample: &StoredSample, steady: &Range<Nanos>, first_fault: Option<Nanos>, host: &[HostSample]) {
         let is_stalled = self.samples.is_stalled(sample);
         let delay = self.samples.possible_delay(sample, host);
         if steady.contains(&sample.intended) {

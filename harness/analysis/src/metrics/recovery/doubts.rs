@@ -5,14 +5,14 @@
 
 use std::{ops::Range, time::Duration};
 
-use firedrill_core::base::Nanos;
+use firedrill_core::{base::Nanos, history::HostSample};
 
 use super::{
     baseline::{Baseline, STEADY_LAG_MAX},
     outage::WINDOW,
     sample::StoredSample,
 };
-use crate::window::{HostLoad, host::delay_during};
+use crate::window::host::delay_during;
 
 /// A server is assumed to be idle for at least this share of the time, in which it works off a queue.
 const IDLE_MIN: f64 = 0.05;
@@ -63,7 +63,7 @@ impl Disturbances {
 
     /// Takes the next sample in the order of `intended`, and the part of its lag that is a stall. Returns the most that the
     /// disturbances can have added to its latency.
-    pub(super) fn delay_of(&mut self, sample: &StoredSample, stall: Duration, host: &[HostLoad]) -> Duration {
+    pub(super) fn delay_of(&mut self, sample: &StoredSample, stall: Duration, host: &[HostSample]) -> Duration {
         let (now, previous) = (sample.intended, self.latest.replace(sample.intended));
         let drained = now.since(previous.unwrap_or(now)).mul_f64(IDLE_MIN);
         self.queue = self.queue.saturating_sub(drained);

@@ -267,7 +267,7 @@ impl<'a> Traffic<'a> {
         }
     }
 
-    /// Measures the gap in which the next fault began, up to its real end, if an operation had already been bad in it. Either
+    /// Measures the gap in which the next fault began, up to its real end, if an operation had already failed or been held up in it. Either
     /// fault may be responsible for its rest.
     fn gap_beyond_next_fault(&self, episode: &Episode, baseline: &Baseline) -> Option<Measurement> {
         let next_fault = Some(episode.horizon).filter(|at| episode.superseded(*at))?;
@@ -277,7 +277,7 @@ impl<'a> Traffic<'a> {
         let begin = opening.unwrap_or(GapEdge::limit(episode.watched_from.max(self.samples.first()?.intended)));
         let later = &self.samples[self.samples.partition_point(|it| it.intended < begin.at)..];
         let mut during = later.iter().take_while(|it| it.intended < next_fault);
-        let is_open = during.any(|it| baseline.is_bad(it) && baseline.onset(it) < next_fault);
+        let is_open = during.any(|it| baseline.is_held(it) && baseline.unusual_from(it) < next_fault);
         let last = GapEdge::limit(self.samples.last()?.intended.plus(self.spacing));
         is_open.then(|| self.measure(begin, after.first().map_or(last, |it| self.success(*it))))
     }

@@ -217,6 +217,9 @@ fn raise_upper_limits(row: &mut Row, worst: &Row) {
 ///
 /// For example, with a limit of 1 s, an operation is sent 300 ms late and then waits for 900 ms. Sent on time, it might
 /// have waited for the same 900 ms, or for all 1,200 ms. Only the second would be an outage.
+///
+/// Blaming the system also gives an episode each outage that [may have begun](RowBuilder::begins_before_next_fault) before the
+/// next fault.
 #[derive(Clone, Copy, PartialEq)]
 enum Blame {
     Harness,
@@ -238,7 +241,21 @@ impl RowBuilder<'_> {
 
     /// Returns whether it matters to the episode who is blamed.
     fn has_doubt(&self, episode: &Episode) -> bool {
-        self.has_harness_lag(episode) || self.stalls_during(episode).next().is_some()
+        let mut outages = self.outages.iter().flatten();
+        self.has_harness_lag(episode)
+            || self.stalls_during(episode).next().is_some()
+            || outages.any(|(outage, _)| self.begins_before_next_fault(episode, outage))
+    }
+
+    /// Returns whether `outage` spans the next fault's start, and had held up an operation by then. The outage may be the
+    /// episode's own, even if no operation had exceeded the latency limit yet.
+    fn begins_before_next_fault(&self, episode: &Episode, outage: &Outage) -> bool {
+        let next_fault = episode.horizon;
+        let is_spanning = outage.from < next_fault && episode.superseded(outage.end(Nanos(u64::MAX)));
+        self.baseline.filter(|_| is_spanning).is_some_and(|baseline| {
+            let mut earlier = self.between(outage.from, next_fault).iter();
+            earlier.any(|s| baseline.is_held(s) && baseline.unusual_from(s) < next_fault)
+        })
     }
 
     /// Returns the least and the largest number of outages that the episode may have.
@@ -583,7 +600,7 @@ impl RowBuilder<'_> {
                             && outage.from.0 <= at.0.saturating_add(outage.from_bound)
                     }),
             };
-            if own {
+            if own || (blame == Blame::System && self.begins_before_next_fault(episode, outage)) {
                 slices.push(OutageSlice {
                     from: outage.from.max(episode.effective),
                     to: outage.to,

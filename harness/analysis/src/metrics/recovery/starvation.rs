@@ -313,7 +313,7 @@ impl<'a> SeriesFindings<'a> {
             let before = it.before.min(from.since(episode.watched_from));
             let is_cut = it.to > episode.horizon && (!it.is_over || episode.superseded(episode.horizon));
             // Operations in flight when the next fault starts were scheduled before it.
-            let is_own = baseline.is_some_and(|baseline| !episode.superseded(baseline.onset(it.first)));
+            let is_own = baseline.is_some_and(|baseline| !episode.superseded(baseline.unusual_from(it.first)));
             let (to, later) = match is_cut {
                 true if is_own && episode.superseded(it.to) => {
                     (episode.horizon, it.to.since(episode.horizon) + it.later)
