@@ -9,7 +9,8 @@ load:
     retry: { attempts: 5, base: 20ms, cap: 200ms }
     timeout: 2s
 # .ci/telemetry.py reads the outage from the latency bucket with the same limit.
-steady_state: { for: 4s, timeout: 20s, require: ["send.success >= 99%", "send.p99 < 250ms"] }
+# This runs beside a compiler, so a latency limit that is derived from the steady phase would be in doubt.
+steady_state: { for: 4s, timeout: 20s, require: ["send.success >= 99%", "send.p99 < 250ms", "deliver.p99 < 250ms"] }
 steps:
   # The leader is replaced within milliseconds, so without this no attempt may be in flight when it dies.
   - at: 900ms
