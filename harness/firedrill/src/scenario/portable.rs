@@ -14,8 +14,7 @@ use super::{
     preset::{self, Preset},
     reader::read,
     rules::Driver,
-    spelling::keep_spelling,
-    untyped,
+    spelling::as_spelled,
 };
 
 /// Why a scenario cannot run on another system.
@@ -54,8 +53,7 @@ impl LoadedScenario {
             None if hit.is_none() => None,
             _ => system_to_hit(source, hit)?.filter(|name| merged["systems"].get(name).is_some()),
         };
-        let mut file = untyped(&self.path, &self.text)?;
-        keep_spelling(&mut file, &self.text);
+        let mut file = as_spelled(&self.path, &self.text)?;
         let own_preset = file["system"].as_object_mut().and_then(|keys| keys.remove("preset"));
         let mut prefix = Vec::new();
         if let Some(portable) = &self.scenario.portable {
@@ -266,12 +264,11 @@ fn system_sections(system: &str) -> Result<(Value, Option<String>), ScenarioErro
         return Ok((preset.sections()?, None));
     }
     let text = read_text(path)?;
-    let mut file = untyped(system, &text)?;
+    let mut file = as_spelled(system, &text)?;
     let is_scenario = file.get("version").is_some();
     if is_scenario {
         read(system, &text)?;
     }
-    keep_spelling(&mut file, &text);
     if is_scenario && let Some(keys) = file.as_object_mut() {
         let kept = [
             "system",

@@ -16,7 +16,7 @@ use super::{
     model::VERSION,
     parser::{LoadedScenario, options, read_text},
     rules::Driver,
-    spelling::keep_spelling,
+    spelling::as_spelled,
     untyped,
 };
 
@@ -177,8 +177,7 @@ pub(crate) fn preset_file(text: &str) -> Option<String> {
 
 /// Reads the preset file that has this `text`. `depth` counts the files that led to it.
 fn read_file(path: &str, text: &str, depth: usize) -> Result<Expanded, ScenarioError> {
-    let mut value = untyped(path, text)?;
-    keep_spelling(&mut value, text);
+    let value = as_spelled(path, text)?;
     let mut own = expand_at(path, text, &value, Driver::Steps, depth)?.unwrap_or(Expanded {
         value,
         files: Vec::new(),
@@ -212,7 +211,7 @@ impl LoadedScenario {
     }
 }
 
-/// Returns `file` with its presets filled in, or `None` if it names none.
+/// Returns `file` with its presets filled in, or `None` if it names none. `file` is `text`, [`as_spelled`].
 pub(super) fn expand(path: &str, text: &str, file: &Value, driver: Driver) -> Result<Option<Expanded>, ScenarioError> {
     expand_at(path, text, file, driver, 0)
 }
@@ -228,7 +227,6 @@ fn expand_at(
         return Ok(None);
     }
     let (mut file, mut files, mut dependencies) = (file.clone(), Vec::new(), serde_json::Map::new());
-    keep_spelling(&mut file, text);
     // Fills in the system at `keys`, and returns the preset's other sections.
     let mut fill = |system: &mut Value, keys: &[&str]| -> Result<Value, ScenarioError> {
         let preset_path =

@@ -6,8 +6,7 @@
 use firedrill_core::base::did_you_mean;
 
 use super::{
-    error::ScenarioError, model::SCALED, parser::LoadedScenario, paths::place_at, reader::read,
-    spelling::keep_spelling, untyped,
+    error::ScenarioError, model::SCALED, parser::LoadedScenario, paths::place_at, reader::read, spelling::as_spelled,
 };
 
 impl LoadedScenario {
@@ -25,8 +24,7 @@ impl LoadedScenario {
             let message = format!("there is no profile `{name}`");
             return Err(ScenarioError::for_file(&self.path, message, &help));
         };
-        let mut value = untyped(&self.path, &self.text)?;
-        keep_spelling(&mut value, &self.text);
+        let mut value = as_spelled(&self.path, &self.text)?;
         for (path, set) in &profile.set {
             let place = place_at(&mut value, path).ok_or_else(|| {
                 let message = format!("profile `{name}` sets `{path}`, which is not in the file");

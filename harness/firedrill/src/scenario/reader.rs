@@ -10,7 +10,7 @@ use super::{
     parser::{BYTES_MAX, LoadedScenario, decode, parse, read_text},
     preset,
     rules::Driver,
-    spelling::keep_spelling,
+    spelling::as_spelled,
     untyped,
 };
 
@@ -31,15 +31,14 @@ pub(crate) fn read_with(path: &str, text: &str, driver: Driver) -> Result<Loaded
             "split it into several files",
         ));
     }
-    let value = untyped(path, text)?;
-    if let Some(expanded) = preset::expand(path, text, &value, driver)? {
+    let spelled = as_spelled(path, text)?;
+    if let Some(expanded) = preset::expand(path, text, &spelled, driver)? {
         let mut loaded = expanded.read(path, text, driver)?;
         let merged = std::mem::replace(&mut loaded.text, text.to_owned());
         loaded.inlined = expanded.uses_files().then_some(merged);
         return Ok(loaded);
     }
-    let mut spelled = value.clone();
-    keep_spelling(&mut spelled, text);
+    let value = untyped(path, text)?;
     // The keys of a system's kind are parsed from untyped values, which lose the spelling of numbers.
     if spelled == value && !has_numeric_key(&value) {
         return parse(path, text, value, driver);
@@ -122,6 +121,26 @@ mod tests {
         assert_eq!(scenario["load"][0]["request"]["expect"], "1.10");
         assert_eq!(scenario["load"][0]["request"]["status"][0], 200);
         assert_eq!(scenario["steps"][0]["exec"]["command"][1], "1.10");
+    }
+
+    #[test]
+    fn tagged_scalar_leaves_the_spelling_of_later_numbers() {
+        for (tagged, expected) in [
+            ("!!int 5", "5"),
+            ("!!bool true", "true"),
+            ("!!float 0.50", "0.5"),
+            ("!!str 0.50", "0.50"),
+        ] {
+            let text = format!(
+                "version: 2\nname: x\ndescription: X.\n\
+                 system: {{ kind: command, nodes: 1, ready: {{ tcp: client }}, client: http, command: [web, 0.5, {tagged}] }}\n\
+                 load: [{{ request: {{ expect: 1.10 }}, rate: 1/s }}]"
+            );
+            let loaded = read("x.yaml", &text).unwrap_or_else(|error| panic!("{error}"));
+            let scenario = serde_json::json!(loaded.scenario);
+            assert_eq!(scenario["load"][0]["request"]["expect"], "1.10", "{tagged}");
+            assert_eq!(scenario["system"]["command"][2], expected);
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use serde::{
 };
 use serde_json::Value;
 
-use super::parser::options;
+use super::{ScenarioError, parser::options, untyped};
 
 /// Returns whether the value at `path`, such as `load[0].request.expect`, is sent to a program or compared with its answer.
 pub(super) fn is_for_a_program(path: &str) -> bool {
@@ -17,15 +17,22 @@ pub(super) fn is_for_a_program(path: &str) -> bool {
     !is_status && keys.any(|key| matches!(key, "system" | "systems" | "sweep" | "request" | "command"))
 }
 
-/// Turns the fractions that are [for a program](is_for_a_program) into text, and other such numbers that would be written back
-/// differently, such as `0x10`. `file` is the untyped value of `text`.
-pub(super) fn keep_spelling(file: &mut Value, text: &str) {
+/// Like [`untyped`], but turns the fractions that are [for a program](is_for_a_program) into text, and other such numbers that
+/// would be written back differently, such as `0x10`.
+pub(super) fn as_spelled(path: &str, text: &str) -> Result<Value, ScenarioError> {
+    as_spelled_below(&[], path, text)
+}
+
+/// Like [`as_spelled`], for `text` that is the value of these `keys` of a scenario.
+pub(super) fn as_spelled_below(keys: &[&str], path: &str, text: &str) -> Result<Value, ScenarioError> {
+    let mut value = untyped(path, text)?;
     let spelling = Spelling {
-        value: file,
-        path: &mut Vec::new(),
+        value: &mut value,
+        path: &mut keys.iter().map(|key| (*key).to_owned()).collect(),
     };
-    // This cannot fail, because `text` has been parsed before and each scalar can be read as text.
-    let _ = serde_saphyr::with_deserializer_from_str_with_options(text, options(), |it| spelling.deserialize(it));
+    serde_saphyr::with_deserializer_from_str_with_options(text, options(), |it| spelling.deserialize(it))
+        .map_err(|error| ScenarioError::from_yaml(path, text, &error))?;
+    Ok(value)
 }
 
 /// Reads the YAML of `value` a second time. The parser resolves aliases, and gives any scalar as text if it is asked for text.
@@ -45,7 +52,9 @@ impl<'de> DeserializeSeed<'de> for Spelling<'_> {
         match self.value {
             Value::Object(_) | Value::Array(_) if !is_other_kind => yaml.deserialize_any(self),
             Value::Number(_) | Value::Bool(_) if is_for_a_program(&self.path.join(".")) => {
-                let (written, plain) = (String::deserialize(yaml)?, self.value.to_string());
+                let plain = self.value.to_string();
+                // The parser has no text for a scalar such as `!!float 0.50`. Its tag asks for the number, not the spelling.
+                let written = String::deserialize(yaml).unwrap_or_else(|_| plain.clone());
                 if self.value.is_f64() || written != plain {
                     *self.value = written.into();
                 }

@@ -12,8 +12,7 @@ use super::{
     preset,
     reader::read,
     rules::Driver,
-    spelling::{is_for_a_program, keep_spelling},
-    untyped,
+    spelling::{as_spelled, as_spelled_below, is_for_a_program},
 };
 
 /// One value for each path. A value is text as on the command line, such as `200/s`, `3` or `[a, b]`.
@@ -103,8 +102,7 @@ impl LoadedScenario {
                 ));
             }
         }
-        let mut file = untyped(&self.path, &self.text)?;
-        keep_spelling(&mut file, &self.text);
+        let mut file = as_spelled(&self.path, &self.text)?;
         let apply = |file: &mut Value, is_preset: bool| {
             let mut chosen = settings.iter().filter(|it| it.0.ends_with(".preset") == is_preset);
             chosen.try_for_each(|(path, text)| {
@@ -170,9 +168,8 @@ fn set(file: &mut Value, path: &str, text: &str) -> Result<(), String> {
     }
     *place = match serde_json::from_str::<Value>(text) {
         _ if text.starts_with(YAML_STARTS) => {
-            let mut entry = serde_json::json!({ path: untyped(text, text).map_err(|error| error.to_string())? });
-            keep_spelling(&mut entry, &format!("{}: {text}", Value::from(path)));
-            entry[path].take()
+            let keys = Vec::from_iter(path.split('.'));
+            as_spelled_below(&keys, text, text).map_err(|error| error.to_string())?
         }
         // A program must get a version such as 1.10 as it was written.
         Ok(Value::Number(number)) if is_for_a_program(path) && number.to_string() != text => text.into(),
