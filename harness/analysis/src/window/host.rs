@@ -16,6 +16,8 @@ const OTHERS_MIN_IF_WAITING: f64 = 0.25;
 const PRESSURE_MIN: f64 = 0.25;
 /// In a burst of other programs, a thread of the run waits for at least this long.
 const BURST_WAIT_MS_MIN: f64 = 20.0;
+/// A burst is at most this many times as long as its saturated steps, because it may cover a part of the step on either side.
+const BURST_PER_SATURATED_MAX: f64 = 3.0;
 const STEAL_MIN: f64 = 0.1;
 const DISK_LATENCY_MS_MIN: f64 = 100.0;
 /// The number of consecutive disk requests that one operation is assumed to wait for.
@@ -44,7 +46,8 @@ pub(crate) fn cpu_delay_ms(sample: &HostSample) -> Option<f64> {
         && others_ms >= sample.saturated_ms * f64::from(sample.processors) * OTHERS_MIN
         && sample.run_queue_ms? >= BURST_WAIT_MS_MIN;
     // Several threads of the run may have waited in turn, so the burst can be longer than the wait of any one of them.
-    is_burst.then_some(sample.run_queue_ms?.max(pressure * length_ms(sample)))
+    let waited_ms = sample.run_queue_ms?.max(pressure * length_ms(sample));
+    is_burst.then_some(waited_ms.min(sample.saturated_ms * BURST_PER_SATURATED_MAX))
 }
 
 /// Returns the share of the time that the hypervisor took, if it is large.
@@ -101,5 +104,26 @@ pub(super) fn add_sample(samples: &mut Vec<HostSample>, next: &HostSample, phase
             };
         }
         _ => samples.push(next.clone()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn burst_explains_no_waiting_outside_its_steps() {
+        let delay_ms = |saturated_ms| {
+            cpu_delay_ms(&HostSample {
+                at: Nanos::from_millis(500),
+                processors: 2,
+                other_processors: Some(0.8),
+                cpu_pressure: Some(0.5),
+                saturated_ms,
+                run_queue_ms: Some(100.0),
+                ..HostSample::default()
+            })
+        };
+        assert_eq!([0.0, 25.0, 200.0].map(delay_ms), [None, Some(75.0), Some(250.0)]);
     }
 }
