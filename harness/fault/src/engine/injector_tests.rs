@@ -118,6 +118,15 @@ async fn one_shot_fault_ends_at_once_and_is_never_turned_off() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn last_check_that_hangs_does_not_hold_up_the_end_of_the_run() {
+    let rig = rig();
+    let _hanging_check = rig.engine.run_end.subscribe();
+    let finished = tokio::time::timeout(Duration::from_secs(61), rig.engine.finish());
+    finished.await.unwrap();
+    rig.assert_problem("did not end within 60s");
+}
+
+#[tokio::test(start_paused = true)]
 async fn injection_that_hangs_is_indeterminate_and_still_healed() {
     let (rig, clock) = (rig(), RunClock::start_virtual());
     let switch = Switch::<true> {

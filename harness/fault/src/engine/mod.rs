@@ -19,7 +19,7 @@ use firedrill_backend::{
 };
 use firedrill_core::{
     base::{Nanos, RngStreams, RunClock},
-    history::{FaultChange, FaultEffects, FaultEvent, Recorder, Unreachable},
+    history::{FaultChange, FaultEffects, FaultEvent, HarnessKind, Recorder, Unreachable},
     target::{NodeName, split_qualified},
 };
 use firedrill_system::System;
@@ -42,6 +42,8 @@ pub use armed::ArmedFault;
 
 /// Default lease, after which a fault is healed automatically.
 pub const LEASE: Duration = Duration::from_secs(3600);
+/// How long [`Engine::finish`] waits.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Dependencies of an [`Engine`].
 pub struct EngineParts {
@@ -414,9 +416,15 @@ impl Engine {
     }
 
     /// Ends the checks of faults whose effect lasts until the end of the run, such as `clock_jump`, and waits for them to record
-    /// their results. Call this once, before the nodes are shut down.
+    /// their results. Call this once, before the nodes are shut down. The run is inconclusive if a check takes over 60 s.
     pub async fn finish(&self) {
         self.run_end.send_replace(());
-        self.run_end.closed().await;
+        if tokio::time::timeout(FINISH_TIMEOUT, self.run_end.closed())
+            .await
+            .is_err()
+        {
+            let problem = format!("the last check of a fault's effect did not end within {FINISH_TIMEOUT:?}");
+            self.shared.nodes.note(HarnessKind::NotTriggered, problem);
+        }
     }
 }
