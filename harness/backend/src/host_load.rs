@@ -50,16 +50,25 @@ impl HostWatch {
     /// # Errors
     /// Fails if the thread cannot be spawned.
     pub fn start(recorder: Recorder, clock: RunClock, dir: &Path, containers: bool) -> io::Result<Self> {
-        let mut sampler = Sampler {
+        let sampler = Sampler {
             device: fs::metadata(dir).ok().map(|it| (major(it.dev()), minor(it.dev()))),
             containers,
             ..Sampler::default()
         };
+        Self::spawn(recorder, clock, sampler, pressure_us)
+    }
+
+    fn spawn(
+        recorder: Recorder,
+        clock: RunClock,
+        mut sampler: Sampler,
+        pressure_us: impl Fn() -> Option<u64> + Send + 'static,
+    ) -> io::Result<Self> {
         let (stop, stopped) = sync_channel(1);
         let watch = move || {
             let mut before = sampler.read(clock.now());
             let mut saturation = Saturation::default();
-            saturation.add(before.at, before.pressure_us);
+            saturation.add(clock.now(), pressure_us());
             while stopped.recv_timeout(STEP) == Err(RecvTimeoutError::Timeout) {
                 saturation.add(clock.now(), pressure_us());
                 if clock.now().since(before.at) < INTERVAL {
@@ -368,6 +377,26 @@ mod tests {
             saturation.total.as_millis()
         };
         assert_eq!([[3, 25, 24, 0], [13; 4]].map(total_ms), [50, 0]);
+    }
+
+    #[test]
+    fn each_sample_has_the_saturated_steps_of_its_own_interval() {
+        let (recorder, clock) = (Recorder::in_memory(Default::default()), RunClock::start());
+        // Each reading adds an hour of waiting, so every step is saturated however late it ends.
+        let readings = std::sync::atomic::AtomicU64::new(0);
+        let pressure_us = move || Some(readings.fetch_add(3_600_000_000, std::sync::atomic::Ordering::Relaxed));
+        let _watch = HostWatch::spawn(recorder.clone(), clock, Sampler::default(), pressure_us).unwrap();
+        let samples = (0..600).find_map(|_| {
+            clock.block_until(clock.now().plus(Duration::from_millis(100)));
+            match &recorder.recorded().events[..] {
+                [Event::Host(first), Event::Host(second), ..] => Some([first.clone(), second.clone()]),
+                _ => None,
+            }
+        });
+        let [first, second] = samples.expect("two samples within a minute");
+        assert!(first.saturated_ms > 0.0 && second.saturated_ms > 0.0);
+        // The sum is rounded twice.
+        assert!(first.saturated_ms + second.saturated_ms <= millis(second.at.since(first.from)) + 1.0);
     }
 
     #[test]

@@ -184,12 +184,16 @@ fn variable_of(pid: u32, name: &str) -> Option<String> {
 
 /// Returns the descriptors and inodes of the sockets that a process has open.
 pub(crate) fn sockets_of(pid: u32) -> impl Iterator<Item = (i32, u64)> {
-    let descriptors = process(pid).and_then(|process| process.fd().ok());
-    let descriptors = descriptors.into_iter().flatten().flatten();
-    descriptors.filter_map(|descriptor| match descriptor.target {
+    descriptors_of(pid).filter_map(|descriptor| match descriptor.target {
         FDTarget::Socket(inode) => Some((descriptor.fd, inode)),
         _ => None,
     })
+}
+
+/// Returns the open file descriptors of a process, or none if it has exited.
+pub(crate) fn descriptors_of(pid: u32) -> impl Iterator<Item = procfs::process::FDInfo> {
+    let descriptors = process(pid).and_then(|process| process.fd().ok());
+    descriptors.into_iter().flatten().flatten()
 }
 
 /// Returns the pids of all processes.

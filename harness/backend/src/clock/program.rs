@@ -64,8 +64,7 @@ pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Optio
 
 /// Returns whether process `pid` has a timerfd that was last set to an absolute time of `CLOCK_REALTIME`.
 fn has_wall_clock_deadline(pid: u32) -> bool {
-    let descriptors = crate::procfs::process(pid).and_then(|process| process.fd().ok());
-    let descriptors = descriptors.into_iter().flatten().flatten();
+    let descriptors = crate::procfs::descriptors_of(pid);
     let mut timers = descriptors.filter(|it| matches!(&it.target, FDTarget::AnonInode(kind) if kind == "[timerfd]"));
     timers.any(|timer| {
         let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", timer.fd)).unwrap_or_default();
