@@ -139,7 +139,7 @@ mod tests {
             let loaded = read("x.yaml", &text).unwrap_or_else(|error| panic!("{error}"));
             let scenario = serde_json::json!(loaded.scenario);
             assert_eq!(scenario["load"][0]["request"]["expect"], "1.10", "{tagged}");
-            assert_eq!(scenario["system"]["command"][2], expected);
+            assert_eq!(loaded.scenario.system.unwrap().command().unwrap().command[2], expected);
         }
     }
 

@@ -42,8 +42,10 @@ impl LoadedScenario {
     /// Returns the scenario's own `sweep`, with the paths of `overrides` added or replaced.
     #[must_use]
     pub fn grid(&self, overrides: &Grid) -> Grid {
+        // Without its quotes, `set` would read such a text as another value.
+        let needs_quotes = |text: &str| text.starts_with(YAML_STARTS) || text == "null" || text.trim() != text;
         let text = |value: &Value| match value {
-            Value::String(text) if !text.starts_with(YAML_STARTS) => text.clone(),
+            Value::String(text) if !needs_quotes(text) => text.clone(),
             other => other.to_string(),
         };
         let own = self.scenario.sweep.iter();
@@ -206,6 +208,15 @@ mod tests {
             )
         });
         assert_eq!(Vec::from_iter(seen), ["2 1.10", "2 7", "3 1.10", "3 7"]);
+    }
+
+    #[test]
+    fn text_in_a_sweep_stays_text() {
+        let texts = ["null", " true", " [1]", "[1]", "1.10"];
+        let file = file(&format!("system.env.VALUE: {texts:?}"));
+        let combinations = file.combinations(&Grid::new()).unwrap().into_iter();
+        let seen = combinations.map(|it| serde_json::json!(it.scenario)["system"]["env"]["VALUE"].clone());
+        assert_eq!(Vec::from_iter(seen), texts);
     }
 
     #[test]
