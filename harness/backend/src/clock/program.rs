@@ -7,7 +7,7 @@ use std::{
 };
 
 use elf::{ElfStream, abi::PT_INTERP, endian::AnyEndian};
-use nix::libc::{CLOCK_REALTIME, TFD_TIMER_ABSTIME};
+use nix::libc::{CLOCK_REALTIME, CLOCK_REALTIME_ALARM, TFD_TIMER_ABSTIME};
 use procfs::process::FDTarget;
 
 /// Returns why libfaketime cannot work for the executable at `path`, as a predicate such as `is statically linked`.
@@ -54,15 +54,19 @@ pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Optio
         reason
     } else if has_wall_clock_deadline(pid) {
         "has a timerfd with a deadline on the wall clock, which the kernel compares with the real time"
-    } else if !has_started || maps.contains(&*library.to_string_lossy()) {
+    } else if !has_started {
         return None;
-    } else {
+    } else if !maps.contains(&*library.to_string_lossy()) {
         "has not loaded libfaketime; it must keep LD_PRELOAD and be allowed to execute files in the run directory"
+    } else if super::readers::has_lost_offset_file(pid, library) {
+        "has removed FAKETIME_TIMESTAMP_FILE from its environment; keep it, as nginx does with `env FAKETIME_TIMESTAMP_FILE;`"
+    } else {
+        return None;
     };
     Some(format!("`{}` (pid {pid}) {reason}", program.display()))
 }
 
-/// Returns whether process `pid` has a timerfd that was last set to an absolute time of `CLOCK_REALTIME`.
+/// Returns whether process `pid` has a timerfd that was last set to an absolute time of the wall clock.
 fn has_wall_clock_deadline(pid: u32) -> bool {
     let descriptors = crate::procfs::descriptors_of(pid);
     let mut timers = descriptors.filter(|it| matches!(&it.target, FDTarget::AnonInode(kind) if kind == "[timerfd]"));
@@ -72,7 +76,7 @@ fn has_wall_clock_deadline(pid: u32) -> bool {
             info.lines()
                 .find_map(|line| line.strip_prefix(name)?.trim().parse::<i32>().ok())
         };
-        field("clockid:") == Some(CLOCK_REALTIME)
+        matches!(field("clockid:"), Some(CLOCK_REALTIME | CLOCK_REALTIME_ALARM))
             && field("settime flags:").is_some_and(|it| it & TFD_TIMER_ABSTIME != 0)
     })
 }

@@ -15,6 +15,8 @@ use crate::procfs::sockets_of;
 /// The digits between an offset's milliseconds and its version.
 const MARK: &str = "00000000031415926";
 const VERSION_DIGITS: usize = 10;
+/// At each read of the clock, the library prints the path of the offset file into its data. A missing variable prints as this.
+const NO_PATH: &[u8] = b"(null)\0";
 /// Maximum bytes searched per mapping. The library's data is about 40 KiB.
 const DATA_MAX: u64 = 256 << 10;
 
@@ -54,11 +56,25 @@ pub(super) fn program_of(pid: u32) -> Option<Vec<u8>> {
 
 /// Returns the newest version in the memory of `library` in process `pid`, or `None` if there is none or it has exited.
 pub(super) fn version_read(pid: u32, library: &Path) -> io::Result<Option<u32>> {
+    let bytes = static_data(pid, library)?;
+    let texts = bytes.windows(MARK.len() + VERSION_DIGITS);
+    let versions = texts.filter_map(|text| str::from_utf8(text.strip_prefix(MARK.as_bytes())?).ok()?.parse().ok());
+    Ok(versions.max())
+}
+
+/// Returns whether process `pid` had no path of an offset file in its environment when it last read the clock. For example, the
+/// workers of nginx clear their environment, and then see the real time.
+pub(super) fn has_lost_offset_file(pid: u32, library: &Path) -> bool {
+    static_data(pid, library).is_ok_and(|bytes| bytes.windows(NO_PATH.len()).any(|it| it == NO_PATH))
+}
+
+/// Returns the writable data of `library` in process `pid`, or nothing if the process has exited.
+fn static_data(pid: u32, library: &Path) -> io::Result<Vec<u8>> {
     let opened = Process::new(pid.cast_signed()).and_then(|process| Ok((process.maps()?.0, process.mem()?)));
     let (maps, memory) = match opened {
         Ok(opened) => opened,
         Err(error @ ProcError::PermissionDenied(_)) => return Err(io::Error::other(error)),
-        Err(_) => return Ok(None),
+        Err(_) => return Ok(Vec::new()),
     };
     let file = MMapPath::Path(library.to_owned());
     // The library's last mapping holds its initialised data, and the next one the zeroed data.
@@ -72,7 +88,5 @@ pub(super) fn version_read(pid: u32, library: &Path) -> io::Result<Option<u32>> 
             bytes.append(&mut part);
         }
     }
-    let texts = bytes.windows(MARK.len() + VERSION_DIGITS);
-    let versions = texts.filter_map(|text| str::from_utf8(text.strip_prefix(MARK.as_bytes())?).ok()?.parse().ok());
-    Ok(versions.max())
+    Ok(bytes)
 }

@@ -294,6 +294,17 @@ pub(super) fn clock_fault_that_the_server_does_not_see_is_inconclusive() {
     assert!(times.clone().max().unwrap() - times.min().unwrap() >= 3600, "{log}");
 }
 
+pub(super) fn server_that_clears_its_environment_after_a_jump_is_inconclusive() {
+    let steps = json!([
+        { "at": "0s", "clock_jump": { "target": "all", "offset": "1h" } },
+        { "at": "2s", "kill": "all", "heal_after": "100ms" },
+    ]);
+    // After the restart, the server still has the library, but sees the real time.
+    let script = r#"[ ! -e started ] || unset FAKETIME_TIMESTAMP_FILE; : >started; exec "$0""#;
+    let scenario = scenario("clock", steps).system(json!({ "command": ["sh", "-c", script, program()] }));
+    scenario.expect(5, &["has removed FAKETIME_TIMESTAMP_FILE from its environment"]);
+}
+
 pub(super) fn go_program_is_refused_or_inconclusive() {
     let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
     for command in [json!(["etcd"]), json!(["sh", "-c", "exec etcd"])] {
