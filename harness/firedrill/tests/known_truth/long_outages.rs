@@ -9,37 +9,55 @@ use crate::{
 #[tokio::test]
 async fn harmless_fault_during_an_outage_leaves_the_truth_in_every_interval() {
     let mut problems = Vec::new();
-    for (seed, effect, scope, second_after) in [
-        (0, Effect::Refuse, Scope::All, 2700.0),
-        (1, Effect::Refuse, Scope::All, 2700.0),
-        (2, Effect::Hold, Scope::All, 2700.0),
-        (3, Effect::Hold, Scope::Key(1), 2700.0),
-        (4, Effect::Refuse, Scope::Key(1), 2700.0),
-        (5, Effect::Errors(5), Scope::All, 2700.0),
+    // Each case has the start of the outage, the end of the first fault and the start of the second one.
+    for (seed, effect, scope, (begins, lasts, second_after)) in [
+        (0, Effect::Refuse, Scope::All, (0.0, 500.0, 2700.0)),
+        (1, Effect::Refuse, Scope::All, (0.0, 500.0, 2700.0)),
+        (2, Effect::Hold, Scope::All, (0.0, 500.0, 2700.0)),
+        (3, Effect::Hold, Scope::Key(1), (0.0, 500.0, 2700.0)),
+        (4, Effect::Refuse, Scope::Key(1), (0.0, 500.0, 2700.0)),
+        (5, Effect::Errors(5), Scope::All, (0.0, 500.0, 2700.0)),
         // No operation has exceeded the latency limit of 1 s when the second fault begins.
-        (6, Effect::Hold, Scope::All, 800.0),
-        (9, Effect::Hold, Scope::Key(1), 800.0),
+        (6, Effect::Hold, Scope::All, (0.0, 500.0, 800.0)),
+        (9, Effect::Hold, Scope::Key(1), (0.0, 500.0, 800.0)),
+        // The two faults overlap, and both end with the outage.
+        (6, Effect::Hold, Scope::All, (0.0, 6000.0, 800.0)),
+        (9, Effect::Hold, Scope::Key(1), (0.0, 6000.0, 800.0)),
+        // Deliveries are held up only after the heal.
+        (9, Effect::Hold, Scope::Key(1), (700.0, 500.0, 1400.0)),
     ] {
         let mut script = Script::with_hidden_relapse(seed);
-        script.kind = Kind::Store;
+        let on_delivery = begins > lasts;
+        script.kind = if on_delivery { Kind::Broker } else { Kind::Store };
         let first = &mut script.faults[0];
-        (first.effect, first.scope, first.stall) = (effect, scope, None);
-        (first.lasts, first.windows) = (500.0, vec![(0.0, 6000.0)]);
+        (first.effect, first.scope, first.stall, first.on_delivery) = (effect, scope, None, on_delivery);
+        (first.lasts, first.windows) = (lasts, vec![(begins, 6000.0)]);
         // The target follows only the latest fault's script, so the second one has the rest of the same window.
         let mut second = first.clone();
         (second.at, second.windows) = (first.at + second_after, vec![(0.0, 6000.0 - second_after)]);
+        second.lasts = (lasts - second_after).max(500.0);
         let control = Run::of(script.clone()).await;
         script.faults.push(second);
         let both = Run::of(script).await;
 
-        for name in ["downtime", "worst_gap", "lost_user_seconds", "time_to_recover"] {
-            let [measured, truth] = [&both, &control].map(|run| {
-                let row = run.results.rows.iter().find(|it| it.fault == fault_id(0)).unwrap();
-                *row.metric(name).unwrap()
-            });
-            assert!(truth.value() > Some(0.0), "seed {seed}: {name} is {truth:?}");
+        let [measured, truth] = [&both, &control].map(|run| {
+            let mut rows = run.results.rows.iter().filter(|it| it.fault == fault_id(0));
+            rows.find(|it| !on_delivery || it.class.name() == "deliver").unwrap()
+        });
+        assert!(truth.downtime_ms.value() > Some(0.0), "seed {seed}: {truth:?}");
+        for name in [
+            "downtime",
+            "worst_gap",
+            "lost_user_seconds",
+            "time_to_recover",
+            "time_to_first_success",
+            "time_to_first_success_after_heal",
+            "drained",
+        ] {
+            let [measured, truth] = [measured, truth].map(|row| *row.metric(name).unwrap());
             let overlaps = truth.low() <= measured.high() && measured.low() <= truth.high();
-            problems.extend((!overlaps).then(|| format!("seed {seed}: {name} is {measured:?}, but {truth:?}")));
+            let problem = format!("seed {seed}, heal at {lasts}: {name} is {measured:?}, but {truth:?}");
+            problems.extend((!overlaps).then_some(problem));
         }
     }
     assert!(problems.is_empty(), "{problems:#?}");

@@ -448,7 +448,8 @@ impl FaultKind for Misbehave {
     fn resolve(&self, _: &mut ResolveContext<'_>) -> Result<ResolvedFault, SpecError> {
         Ok(ResolvedFault::new(
             self.clone(),
-            Footprint::of(vec!["script".to_owned()]),
+            // Faults with the same target could not overlap.
+            Footprint::of(vec![format!("script-{}", self.0)]),
         ))
     }
 }
@@ -466,9 +467,9 @@ impl Toggle for Misbehave {
 
     async fn verify(&self, context: &FaultContext, _: bool) -> Result<String, BoxError> {
         let Scripted(target, ..) = context.system().downcast_ref().ok_or("not a scripted system")?;
-        match lock(&target.state).log.injected.len() == self.0 + 1 {
-            true => Ok("the target follows this fault".to_owned()),
-            false => Err("the target follows another fault".into()),
+        match lock(&target.state).log.injected.len() > self.0 {
+            true => Ok("the target has begun this fault".to_owned()),
+            false => Err("the target follows an earlier fault".into()),
         }
     }
 }

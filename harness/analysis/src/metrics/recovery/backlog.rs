@@ -234,9 +234,12 @@ pub(crate) fn drained(
     let delayed = after_heal.clone().take_while(|it| Some(*it) < first_normal);
     // One stalled key among many hardly raises the level.
     let limit = OVERDUE_MIN.max(2 * backlog.usual_delay);
-    let overdue = after_heal.filter(|(acked, shown)| {
-        *shown != NEVER && shown.since(*acked) > limit && !episode.superseded(acked.plus(limit))
-    });
+    let overdue = after_heal.filter(|(acked, shown)| *shown != NEVER && shown.since(*acked) > limit);
+    // Either fault may be responsible for a message that was slow, but not yet overdue, when the next fault began.
+    let is_slow_before_next_fault =
+        |(acked, _): &&(Nanos, Nanos)| !episode.superseded(acked.plus(backlog.usual_delay + STALL_THRESHOLD));
+    let latest_shared = overdue.clone().filter(is_slow_before_next_fault).map(|it| it.1).max();
+    let overdue = overdue.filter(|(acked, _)| !episode.superseded(acked.plus(limit)));
     let begun = backlog
         .excursions
         .partition_point(|it| it.0 <= healed.max(episode.horizon));
@@ -268,7 +271,7 @@ pub(crate) fn drained(
             Measurement::interval(
                 millis(drained.since(healed)),
                 lag + millis(backlog.usual_delay + drained.since(without_host)),
-                millis(unseen),
+                millis(unseen.max(latest_shared.unwrap_or_default().since(drained))),
             )
         }
     }

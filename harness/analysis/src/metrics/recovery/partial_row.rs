@@ -85,7 +85,7 @@ impl PartialRow {
         let has_other_parts = !is_over || episode.effective < episode.segment_start;
         let is_interrupted = has_other_parts && segment.is_interrupted(episode);
         if has_heal && has_other_parts {
-            self.after_heal = segment.first_success_after_heal(episode, true);
+            self.after_heal = segment.first_success_after_heal(episode);
         }
         // The run's row counts from the first fault, so the earlier values are discarded when that fault comes.
         if episode.effective != self.effective || episode.effective >= episode.segment_start {

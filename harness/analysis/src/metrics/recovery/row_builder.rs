@@ -218,12 +218,22 @@ fn raise_upper_limits(row: &mut Row, worst: &Row) {
 /// For example, with a limit of 1 s, an operation is sent 300 ms late and then waits for 900 ms. Sent on time, it might
 /// have waited for the same 900 ms, or for all 1,200 ms. Only the second would be an outage.
 ///
-/// Blaming the system also gives an episode each outage that [may have begun](RowBuilder::begins_before_next_fault) before the
-/// next fault.
+/// Blaming the system also gives an episode each outage that [may have begun](RowBuilder::begins_before_later_fault) before a
+/// later fault.
 #[derive(Clone, Copy, PartialEq)]
 enum Blame {
     Harness,
     System,
+}
+
+impl Blame {
+    /// Returns the time that decides to which fault a bad operation belongs.
+    fn onset(self, baseline: Baseline, sample: &Sample<'_>) -> Nanos {
+        match self {
+            Self::Harness => baseline.onset(sample),
+            Self::System => baseline.unusual_from(sample),
+        }
+    }
 }
 
 impl RowBuilder<'_> {
@@ -244,18 +254,28 @@ impl RowBuilder<'_> {
         let mut outages = self.outages.iter().flatten();
         self.has_harness_lag(episode)
             || self.stalls_during(episode).next().is_some()
-            || outages.any(|(outage, _)| self.begins_before_next_fault(episode, outage))
+            || outages.any(|(outage, onset)| self.begins_before_later_fault(episode, outage, *onset))
+            || self.series.during(episode).any(|it| {
+                let is_superseded = |at| episode.superseded(at);
+                self.baseline.is_some_and(|baseline| {
+                    is_superseded(baseline.onset(it.first)) && !is_superseded(baseline.unusual_from(it.first))
+                })
+            })
     }
 
-    /// Returns whether `outage` spans the next fault's start, and had held up an operation by then. The outage may be the
-    /// episode's own, even if no operation had exceeded the latency limit yet.
-    fn begins_before_next_fault(&self, episode: &Episode, outage: &Outage) -> bool {
-        let next_fault = episode.horizon;
-        let is_spanning = outage.from < next_fault && episode.superseded(outage.end(Nanos(u64::MAX)));
-        self.baseline.filter(|_| is_spanning).is_some_and(|baseline| {
-            let mut earlier = self.between(outage.from, next_fault).iter();
-            earlier.any(|s| baseline.is_held(s) && baseline.unusual_from(s) < next_fault)
-        })
+    /// Returns whether a later fault may have caused `outage`, although an operation was already held up when that fault began.
+    /// The outage may be the episode's own, even if no operation had exceeded the latency limit yet.
+    fn begins_before_later_fault(&self, episode: &Episode, outage: &Outage, onset: Option<Nanos>) -> bool {
+        let end = outage.end(Nanos(u64::MAX));
+        let is_shared = episode.superseded(end) || onset.is_some_and(|onset| episode.caused_by_later(onset, end));
+        let is_during = outage.from < episode.horizon && end > episode.effective;
+        self.baseline
+            .filter(|_| is_during && is_shared)
+            .is_some_and(|baseline| {
+                let held = self.inside(outage).iter().filter(|s| baseline.is_held(s));
+                earliest(held, |s| baseline.unusual_from(s))
+                    .is_some_and(|(at, _)| !episode.superseded(at) && !episode.caused_by_later(at, end))
+            })
     }
 
     /// Returns the least and the largest number of outages that the episode may have.
@@ -277,7 +297,7 @@ impl RowBuilder<'_> {
     /// Returns whether the affected shards stopped serving, as opposed to a single series.
     pub(crate) fn is_interrupted(&self, episode: &Episode) -> bool {
         let slices = self.slices(Blame::Harness, episode, self.outages.as_deref().unwrap_or_default());
-        let impact = self.impact(episode, Some(&slices), true);
+        let impact = self.impact(Blame::Harness, episode, Some(&slices), true);
         self.first_ok(Blame::Harness, episode, &slices, &impact).rank() > 0.0
     }
 
@@ -324,7 +344,7 @@ impl RowBuilder<'_> {
             .as_ref()
             .map(|outages| self.slices(blame, episode, outages));
         let resolved = self.resolved(episode);
-        let impact = self.impact(episode, slices.as_deref(), resolved);
+        let impact = self.impact(blame, episode, slices.as_deref(), resolved);
         let heal = episode.heal();
         let from_effect = |measurement| episode.widen(Some(episode.effective), measurement);
         let from_heal = |measurement| episode.widen(heal, measurement);
@@ -342,9 +362,9 @@ impl RowBuilder<'_> {
             heals: episode.heals,
             time_to_impact_ms: impact,
 
-            time_to_first_success_ms: from_effect(self.with_starved(episode, episode.effective, first_ok)),
+            time_to_first_success_ms: from_effect(self.with_starved(blame, episode, episode.effective, first_ok)),
             time_to_recover_ms: steady(episode.effective),
-            time_to_first_success_after_heal_ms: self.first_success_after_heal(episode, impact != Measurement::None),
+            time_to_first_success_after_heal_ms: self.after_heal(blame, episode, impact != Measurement::None),
             time_to_recover_after_heal_ms: match heal {
                 Some(healed) => steady(healed),
                 None if !resolved => Measurement::Unresolved,
@@ -399,6 +419,7 @@ impl RowBuilder<'_> {
     /// Returns the bad operations that show an impact of the episode's fault.
     fn impacted(
         &self,
+        blame: Blame,
         episode: &Episode,
         baseline: Baseline,
         slices: &[OutageSlice],
@@ -418,17 +439,17 @@ impl RowBuilder<'_> {
             move |s: &Sample<'_>| episode.caused_by_later(baseline.onset(s), s.done) || self.is_in_outage(s);
         self.index
             .overlapping(episode.effective, episode.horizon)
-            .filter(move |s| baseline.is_bad(s) && !episode.superseded(baseline.onset(s)))
+            .filter(move |s| baseline.is_bad(s) && !episode.superseded(blame.onset(baseline, s)))
             // A slow operation counts only within an outage, but an error also counts outside one.
             .filter(move |s| (s.intended >= episode.effective && !s.ok && !elsewhere(s)) || inside_outage(s))
     }
 
-    fn impact(&self, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
+    fn impact(&self, blame: Blame, episode: &Episode, slices: Option<&[OutageSlice]>, resolved: bool) -> Measurement {
         let (Some(baseline), Some(slices)) = (self.baseline, slices) else {
             return Measurement::Unresolved;
         };
         let noticed = |s: &Sample<'_>| baseline.noticed_at(s).max(episode.effective);
-        let Some((at, first)) = earliest(self.impacted(episode, baseline, slices), noticed) else {
+        let Some((at, first)) = earliest(self.impacted(blame, episode, baseline, slices), noticed) else {
             return match resolved {
                 true => Measurement::None,
                 false => Measurement::Unresolved,
@@ -454,7 +475,7 @@ impl RowBuilder<'_> {
         };
         let [slices, possible] = [Blame::Harness, Blame::System].map(|blame| self.slices(blame, episode, outages));
         let since_effect = |at: Nanos| millis(at.since(episode.effective));
-        let impacted = self.impacted(episode, baseline, &slices);
+        let impacted = self.impacted(Blame::Harness, episode, baseline, &slices);
         let proofs = impacted.filter(|s| !baseline.is_harness_lag(s));
         let proven = earliest(proofs, |s| baseline.noticed_at(s).plus(s.lag).min(s.done)).map(|(at, _)| at);
         let hidden = possible.first().filter(|it| it.is_harness_lag);
@@ -600,7 +621,7 @@ impl RowBuilder<'_> {
                             && outage.from.0 <= at.0.saturating_add(outage.from_bound)
                     }),
             };
-            if own || (blame == Blame::System && self.begins_before_next_fault(episode, outage)) {
+            if own || (blame == Blame::System && self.begins_before_later_fault(episode, outage, *onset)) {
                 slices.push(OutageSlice {
                     from: outage.from.max(episode.effective),
                     to: outage.to,
@@ -695,7 +716,7 @@ impl RowBuilder<'_> {
             blamed
                 && *impact != Measurement::None
                 && s.done >= episode.effective
-                && !episode.superseded(baseline.onset(s))
+                && !episode.superseded(blame.onset(baseline, s))
         };
         let mut successes = self.successes_from(episode, episode.effective).peekable();
         // `latest` is the choice if stalls of the harness have made earlier interruptions look longer than they were.
@@ -740,13 +761,13 @@ impl RowBuilder<'_> {
     }
 
     /// Extends `first_success`, a time since `origin`, until the series that starved beyond it are served too.
-    fn with_starved(&self, episode: &Episode, origin: Nanos, first_success: Measurement) -> Measurement {
+    fn with_starved(&self, blame: Blame, episode: &Episode, origin: Nanos, first_success: Measurement) -> Measurement {
         let starved = self.series.during(episode);
         let starved = starved.filter(|it| it.is_interruption && it.to > origin && it.is_caused_by(episode));
         // Operations in flight when the next fault starts were scheduled before it.
         let starved = starved.filter(|it| {
             self.baseline
-                .is_none_or(|baseline| !episode.superseded(baseline.onset(it.first)))
+                .is_none_or(|baseline| !episode.superseded(blame.onset(baseline, it.first)))
         });
         let Some(mut waited) = first_success.value().map(|ms| Duration::from_secs_f64(ms / 1e3)) else {
             return first_success;
@@ -785,8 +806,13 @@ impl RowBuilder<'_> {
         time
     }
 
+    /// Returns the time from the heal to the first success, for a fault that had an impact.
+    pub(crate) fn first_success_after_heal(&self, episode: &Episode) -> Measurement {
+        self.after_heal(Blame::Harness, episode, true)
+    }
+
     /// Returns the time from the heal to the first success. It is zero if the fault had no impact.
-    pub(crate) fn first_success_after_heal(&self, episode: &Episode, has_impact: bool) -> Measurement {
+    fn after_heal(&self, blame: Blame, episode: &Episode, has_impact: bool) -> Measurement {
         let Some(healed) = episode.heal() else {
             return if episode.heals {
                 Measurement::Never
@@ -794,7 +820,12 @@ impl RowBuilder<'_> {
                 Measurement::None
             };
         };
-        let time = self.with_starved(episode, healed, self.first_ok_after_heal(episode, healed, has_impact));
+        let time = self.with_starved(
+            blame,
+            episode,
+            healed,
+            self.first_ok_after_heal(episode, healed, has_impact),
+        );
         episode.widen(Some(healed), time)
     }
 

@@ -498,6 +498,23 @@ fn drained_waits_for_the_last_backlog_and_for_a_single_late_message() {
     }
 }
 
+#[test]
+fn message_that_is_slow_when_the_next_fault_begins_raises_the_upper_limit_of_drained() {
+    let mut events = run(&[(5000, 6000), (7000, 7100)], &[(5000, 6000)]);
+    for event in &mut events {
+        if let Event::Delivered(shown) = event
+            && (at(6500)..at(6510)).contains(&shown.at)
+        {
+            shown.at = at(10_000);
+        }
+    }
+    let drained = row(&analyse(events), "1-kill", "deliver", "all").drained_after_heal_ms;
+    assert!(
+        drained.low() < Some(1000.0) && drained.high() >= Some(4000.0),
+        "{drained:?}"
+    );
+}
+
 /// The fault hits the leader of shard 0. Some users of that node write only to shard 1, and can send nothing for 4 s.
 #[test]
 fn first_success_waits_for_starved_users_of_other_shards() {
