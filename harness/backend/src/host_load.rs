@@ -16,20 +16,20 @@ use firedrill_core::{
 };
 use nix::{
     libc::SIGCHLD,
-    sched::{CpuSet, sched_getaffinity},
+    sched::sched_getaffinity,
     sys::stat::{major, minor},
     unistd::Pid,
 };
 use procfs::{
-    CpuPressure, Current as _, CurrentSI as _, KernelStats,
+    CpuPressure, CpuTime, Current as _, CurrentSI as _, KernelStats,
     process::{Process, Stat, Task},
 };
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The pressure alone is read this often, because an average over the whole interval hides a short burst.
+/// The idle time alone is read this often, because an average over the whole interval hides a short burst.
 const STEP: Duration = Duration::from_millis(25);
-/// A step is saturated if some task waited for a processor for this share of it.
-const SATURATED_MIN: f64 = 0.9;
+/// The kernel counts idle time in ticks of 10 ms, so a shorter time without any may be chance.
+const SATURATED_MIN: Duration = Duration::from_millis(50);
 /// A thread is busy if it is runnable, and still is at each of this many further looks.
 const LOOKS: usize = 3;
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
@@ -55,22 +55,22 @@ impl HostWatch {
             containers,
             ..Sampler::default()
         };
-        Self::spawn(recorder, clock, sampler, pressure_us)
+        Self::spawn(recorder, clock, sampler, idle_time)
     }
 
     fn spawn(
         recorder: Recorder,
         clock: RunClock,
         mut sampler: Sampler,
-        pressure_us: impl Fn() -> Option<u64> + Send + 'static,
+        idle_time: fn() -> Duration,
     ) -> io::Result<Self> {
         let (stop, stopped) = sync_channel(1);
         let watch = move || {
             let mut before = sampler.read(clock.now());
             let mut saturation = Saturation::default();
-            saturation.add(clock.now(), pressure_us());
+            saturation.add(clock.now(), idle_time());
             while stopped.recv_timeout(STEP) == Err(RecvTimeoutError::Timeout) {
-                saturation.add(clock.now(), pressure_us());
+                saturation.add(clock.now(), idle_time());
                 if clock.now().since(before.at) < INTERVAL {
                     continue;
                 }
@@ -96,27 +96,50 @@ impl Drop for HostWatch {
     }
 }
 
-/// Returns for how many microseconds some task has waited for a processor since the host started.
-fn pressure_us() -> Option<u64> {
-    CpuPressure::current().ok().map(|it| it.some.total)
+/// Returns the counters of the processors that this process may use.
+fn allowed_processors() -> impl Iterator<Item = CpuTime> {
+    let cpus = KernelStats::current().map(|it| it.cpu_time).unwrap_or_default();
+    let allowed = sched_getaffinity(Pid::this()).ok();
+    let is_allowed = move |cpu| allowed.is_none_or(|set| set.is_set(cpu).unwrap_or(true));
+    (0..).zip(cpus).filter(move |it| is_allowed(it.0)).map(|it| it.1)
 }
 
-/// Adds up the saturated steps.
+/// Returns the sum of the idle times of the [`allowed_processors`] since the host started.
+fn idle_time() -> Duration {
+    let idle = |cpu: CpuTime| cpu.idle_duration() + cpu.iowait_duration().unwrap_or_default();
+    allowed_processors().map(idle).sum()
+}
+
+/// Adds up the stretches of at least [`SATURATED_MIN`] in which no processor was idle.
+///
+/// CPU pressure would miss many of them. The kernel averages it over the processors, so it is 50 % if three tasks share two.
 #[derive(Default)]
 struct Saturation {
-    /// The time of the latest reading, and its [`pressure_us`].
-    latest: Option<(Nanos, u64)>,
+    /// The time of the latest reading, and its [`idle_time`].
+    latest: Option<(Nanos, Duration)>,
+    /// The length of the current stretch.
+    stretch: Duration,
     total: Duration,
 }
 
 impl Saturation {
-    fn add(&mut self, at: Nanos, pressure_us: Option<u64>) {
-        if let (Some((from, before)), Some(now)) = (self.latest, pressure_us)
-            && Duration::from_micros(now.saturating_sub(before)) >= at.since(from).mul_f64(SATURATED_MIN)
-        {
-            self.total += at.since(from);
+    fn add(&mut self, at: Nanos, idle_time: Duration) {
+        let Some((from, idle_before)) = self.latest.replace((at, idle_time)) else {
+            return;
+        };
+        let idle = idle_time.saturating_sub(idle_before);
+        // A step that the burst itself has prolonged counts too, even if it began with idle processors.
+        let busy = at.since(from).saturating_sub(idle);
+        if self.stretch >= SATURATED_MIN {
+            self.total += busy;
+        } else if self.stretch + busy >= SATURATED_MIN {
+            self.total += self.stretch + busy;
         }
-        self.latest = pressure_us.map(|it| (at, it));
+        self.stretch = if idle.is_zero() {
+            self.stretch + busy
+        } else {
+            Duration::ZERO
+        };
     }
 }
 
@@ -193,17 +216,11 @@ impl Sampler {
     fn read(&mut self, at: Nanos) -> Counters {
         let mut counters = Counters {
             at,
-            pressure_us: pressure_us(),
+            pressure_us: CpuPressure::current().ok().map(|it| it.some.total),
             ..Counters::default()
         };
         let processes = self.own_processes();
-        let cpus = KernelStats::current().map(|it| it.cpu_time).unwrap_or_default();
-        let is_allowed = |set: &CpuSet, cpu| set.is_set(cpu).unwrap_or(true);
-        let allowed = sched_getaffinity(Pid::this()).ok();
-        for (_, cpu) in (0..)
-            .zip(cpus)
-            .filter(|it| allowed.is_none_or(|set| is_allowed(&set, it.0)))
-        {
+        for cpu in allowed_processors() {
             let (busy, steal) = (cpu.user + cpu.nice + cpu.system, cpu.steal.unwrap_or(0));
             let rest = [cpu.iowait, cpu.irq, cpu.softirq].into_iter().flatten().sum::<u64>();
             counters.processors += 1;
@@ -366,26 +383,28 @@ mod tests {
     }
 
     #[test]
-    fn burst_is_saturated_but_even_pressure_is_not() {
-        let total_ms = |waited_ms: [u64; 4]| {
-            let (mut saturation, mut pressure_us) = (Saturation::default(), 7_000_000);
-            saturation.add(Nanos(0), Some(pressure_us));
-            for (step, ms) in (1..).zip(waited_ms) {
-                pressure_us += ms * 1000;
-                saturation.add(Nanos::from_millis(25 * step), Some(pressure_us));
+    fn burst_is_saturated_but_even_load_is_not() {
+        // Each step has its length and its idle time, in milliseconds.
+        let total_ms = |steps: &[(u64, u64)]| {
+            let (mut saturation, mut at, mut idle) = (Saturation::default(), Nanos(0), Duration::from_secs(7));
+            saturation.add(at, idle);
+            for (length_ms, idle_ms) in steps {
+                at = at.plus(Duration::from_millis(*length_ms));
+                idle += Duration::from_millis(*idle_ms);
+                saturation.add(at, idle);
             }
             saturation.total.as_millis()
         };
-        assert_eq!([[3, 25, 24, 0], [13; 4]].map(total_ms), [50, 0]);
+        assert_eq!(total_ms(&[(25, 40), (25, 0), (25, 0), (25, 0), (25, 20), (25, 10)]), 80);
+        assert_eq!(total_ms(&[(25, 50), (145, 40), (25, 50)]), 105);
+        assert_eq!(total_ms(&[(25, 10), (25, 0), (25, 10), (25, 10), (25, 0), (25, 10)]), 0);
     }
 
     #[test]
-    fn each_sample_has_the_saturated_steps_of_its_own_interval() {
+    fn each_sample_has_the_saturated_time_of_its_own_interval() {
         let (recorder, clock) = (Recorder::in_memory(Default::default()), RunClock::start());
-        // Each reading adds an hour of waiting, so every step is saturated however late it ends.
-        let readings = std::sync::atomic::AtomicU64::new(0);
-        let pressure_us = move || Some(readings.fetch_add(3_600_000_000, std::sync::atomic::Ordering::Relaxed));
-        let _watch = HostWatch::spawn(recorder.clone(), clock, Sampler::default(), pressure_us).unwrap();
+        let never_idle = || Duration::ZERO;
+        let _watch = HostWatch::spawn(recorder.clone(), clock, Sampler::default(), never_idle).unwrap();
         let samples = (0..600).find_map(|_| {
             clock.block_until(clock.now().plus(Duration::from_millis(100)));
             match &recorder.recorded().events[..] {

@@ -22,7 +22,7 @@ use crate::{
     verdict::budget::{BudgetResult, BudgetVerdict, Measured, evaluate_budgets},
     window::{
         History,
-        host::{cpu_delay_ms, delay_ms, length_ms, slow_disk_ms, steal},
+        host::{cpu_delay_ms, delay_ms, length_ms, overloaded_ms, slow_disk_ms, steal},
     },
 };
 
@@ -54,6 +54,8 @@ struct Interval {
     during: Range<Nanos>,
     /// By how much the host may have delayed the run in it.
     lost_ms: f64,
+    /// For how much of it the host was overloaded. After a burst, that is less than its length.
+    overloaded_ms: f64,
 }
 
 impl Interval {
@@ -86,6 +88,7 @@ impl Overload {
             Some(Interval {
                 during: it.from..it.at,
                 lost_ms: delay_ms(it, disk(it))?,
+                overloaded_ms: overloaded_ms(it, disk(it)),
             })
         };
         let intervals: Vec<Interval> = samples.clone().filter_map(interval).collect();
@@ -105,7 +108,7 @@ impl Overload {
         ];
         let cause = format!(
             "the host was overloaded for {:.1} of {:.1} s: {}",
-            intervals.iter().map(Interval::length_ms).sum::<f64>() / 1e3,
+            intervals.iter().map(|it| it.overloaded_ms).sum::<f64>() / 1e3,
             sampled_ms / 1e3,
             Vec::from_iter(causes.into_iter().flatten()).join(", ")
         );
@@ -131,7 +134,8 @@ impl Overload {
 
     /// Returns whether the overload was more than a moment of the run.
     pub(crate) fn is_sustained(&self) -> bool {
-        self.length_ms() >= (self.sampled_ms / 10.0).min(5000.0) || self.delay_ms(0.0) >= 1000.0
+        let overloaded_ms: f64 = self.intervals.iter().map(|it| it.overloaded_ms).sum();
+        overloaded_ms >= (self.sampled_ms / 10.0).min(5000.0) || self.delay_ms(0.0) >= 1000.0
     }
 
     fn starved_share(&self) -> f64 {

@@ -16,8 +16,10 @@ const OTHERS_MIN_IF_WAITING: f64 = 0.25;
 const PRESSURE_MIN: f64 = 0.25;
 /// In a burst of other programs, a thread of the run waits for at least this long.
 const BURST_WAIT_MS_MIN: f64 = 20.0;
-/// A burst is at most this many times as long as its saturated steps, because it may cover a part of the step on either side.
-const BURST_PER_SATURATED_MAX: f64 = 3.0;
+/// In a burst, other programs use each processor for at least this long. Less can be an error of the kernel's accounting.
+const BURST_OTHERS_MS_MIN: f64 = 30.0;
+/// A burst is at most this many times as long as `saturated_ms`, which can miss 25 ms at each end of a stretch of 50 ms.
+const BURST_PER_SATURATED_MAX: f64 = 2.0;
 const STEAL_MIN: f64 = 0.1;
 const DISK_LATENCY_MS_MIN: f64 = 100.0;
 /// The number of consecutive disk requests that one operation is assumed to wait for.
@@ -27,26 +29,38 @@ pub(crate) fn length_ms(sample: &HostSample) -> f64 {
     millis(sample.at.since(sample.from))
 }
 
-/// Returns the delay from other programs' use of the processors, if they wanted most and tasks had to wait. They may have
-/// wanted most only in a burst. For example, taking all processors for 120 ms is only a quarter of a sample of 500 ms.
+/// Returns the delay from other programs' use of the processors, throughout the interval or in a burst.
 pub(crate) fn cpu_delay_ms(sample: &HostSample) -> Option<f64> {
-    let pressure = sample
+    lasting_delay_ms(sample).or_else(|| burst_delay_ms(sample))
+}
+
+/// Returns the share of the interval in which some task waited for a processor.
+fn pressure(sample: &HostSample) -> Option<f64> {
+    sample
         .cpu_pressure
-        .or(sample.run_queue_ms.map(|it| it / length_ms(sample)))?;
+        .or(sample.run_queue_ms.map(|it| it / length_ms(sample)))
+}
+
+/// Returns the delay if other programs wanted most of the processors throughout the interval, and tasks had to wait.
+fn lasting_delay_ms(sample: &HostSample) -> Option<f64> {
+    let pressure = pressure(sample)?;
     // The scheduler shares the processors among sessions, so many busy threads may get no more than one does.
     let is_crowded = sample.other_threads > Some(sample.processors);
     let is_waiting = sample.run_queue_ms > Some(length_ms(sample) / 2.0);
     let share = if is_waiting { OTHERS_MIN_IF_WAITING } else { OTHERS_MIN };
     let is_busy = is_crowded || sample.other_processors? >= f64::from(sample.processors) * share;
-    if is_busy && pressure >= PRESSURE_MIN {
-        return Some(sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)));
-    }
-    let others_ms = sample.other_processors? * length_ms(sample);
+    (is_busy && pressure >= PRESSURE_MIN).then(|| sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)))
+}
+
+/// Returns the delay if other programs filled the processors for a part of the interval. For example, taking all processors for
+/// 120 ms is only a quarter of an interval of 500 ms.
+fn burst_delay_ms(sample: &HostSample) -> Option<f64> {
+    let others_ms = sample.other_processors? * length_ms(sample) / f64::from(sample.processors);
     let is_burst = sample.saturated_ms > 0.0
-        && others_ms >= sample.saturated_ms * f64::from(sample.processors) * OTHERS_MIN
+        && others_ms >= BURST_OTHERS_MS_MIN.max(sample.saturated_ms * OTHERS_MIN_IF_WAITING)
         && sample.run_queue_ms? >= BURST_WAIT_MS_MIN;
     // Several threads of the run may have waited in turn, so the burst can be longer than the wait of any one of them.
-    let waited_ms = sample.run_queue_ms?.max(pressure * length_ms(sample));
+    let waited_ms = sample.run_queue_ms?.max(pressure(sample)? * length_ms(sample));
     is_burst.then_some(waited_ms.min(sample.saturated_ms * BURST_PER_SATURATED_MAX))
 }
 
@@ -69,6 +83,13 @@ pub(crate) fn delay_ms(sample: &HostSample, disk_ms: Option<f64>) -> Option<f64>
         disk_ms.map(|ms| (ms * DISK_REQUESTS).min(length_ms(sample)).max(ms)),
     ];
     delays.into_iter().flatten().reduce(|a, b| a + b)
+}
+
+/// Returns for how long the host was overloaded in an interval that has a [`delay_ms`]: for the length of a burst, or else throughout.
+pub(crate) fn overloaded_ms(sample: &HostSample, disk_ms: Option<f64>) -> f64 {
+    let is_lasting = lasting_delay_ms(sample).or(steal(sample)).or(disk_ms).is_some();
+    let burst = burst_delay_ms(sample).filter(|_| !is_lasting);
+    burst.unwrap_or(length_ms(sample))
 }
 
 fn overlapping(samples: &[HostSample], during: Range<Nanos>) -> impl Iterator<Item = &HostSample> {
@@ -112,18 +133,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn burst_explains_no_waiting_outside_its_steps() {
-        let delay_ms = |saturated_ms| {
+    fn burst_needs_other_programs_and_explains_no_waiting_outside_it() {
+        let delay_ms = |(other_processors, saturated_ms)| {
             cpu_delay_ms(&HostSample {
                 at: Nanos::from_millis(500),
                 processors: 2,
-                other_processors: Some(0.8),
+                other_processors: Some(other_processors),
                 cpu_pressure: Some(0.5),
                 saturated_ms,
                 run_queue_ms: Some(100.0),
                 ..HostSample::default()
             })
         };
-        assert_eq!([0.0, 25.0, 200.0].map(delay_ms), [None, Some(75.0), Some(250.0)]);
+        assert_eq!([(0.8, 50.0), (0.4, 300.0)].map(delay_ms), [Some(100.0), Some(250.0)]);
+        assert_eq!([(0.8, 0.0), (0.1, 50.0), (0.4, 500.0)].map(delay_ms), [None; 3]);
     }
 }

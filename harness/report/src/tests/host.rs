@@ -458,6 +458,20 @@ fn short_burst_on_the_host_in_the_steady_phase_hides_no_slowdown() {
 }
 
 #[test]
+fn bursts_count_as_overload_only_for_their_own_length() {
+    let warns = |bursts_ms: Range<u64>| {
+        let analysis = on_host(&script(), "send.downtime < 5s", &idle(), |events| {
+            bursts_ms
+                .step_by(500)
+                .for_each(|at| add_burst(events, at, &bursts()[0]));
+        });
+        summary(&analysis, false).contains("the host was overloaded")
+    };
+    // Each burst lasts 140 ms, and a tenth of the run is 1.5 s.
+    assert_eq!([7000..10_000, 7000..13_000].map(warns), [false, true]);
+}
+
+#[test]
 fn repeated_bursts_on_the_host_decide_no_budget() {
     let verdict = |script: &Script, budget, bursts_ms: Range<u64>, slow_ms| {
         let analysis = on_host(script, budget, &idle(), |events| {

@@ -19,8 +19,7 @@ pub struct HostSample {
     pub other_threads: Option<u32>,
     /// The share of the interval, 0 to 1, in which some task waited for a processor (`some` in /proc/pressure/cpu).
     pub cpu_pressure: Option<f64>,
-    /// For how long tasks waited on all busy processors, in milliseconds: the sum of the steps of 25 ms with a pressure of 90 % or
-    /// more. It is 0 without /proc/pressure.
+    /// For how long no processor was idle, in milliseconds. Only stretches of at least 50 ms count.
     #[serde(default)]
     pub saturated_ms: f64,
     /// The longest time that one thread of the run spent waiting for a processor, in milliseconds.
