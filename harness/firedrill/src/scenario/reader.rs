@@ -10,7 +10,7 @@ use super::{
     parser::{BYTES_MAX, LoadedScenario, decode, parse, read_text},
     preset,
     rules::Driver,
-    spelling::as_spelled,
+    spelling::respell,
     untyped,
 };
 
@@ -31,14 +31,14 @@ pub(crate) fn read_with(path: &str, text: &str, driver: Driver) -> Result<Loaded
             "split it into several files",
         ));
     }
-    let spelled = as_spelled(path, text)?;
+    let value = untyped(path, text)?;
+    let spelled = respell(value.clone(), &[], path, text)?;
     if let Some(expanded) = preset::expand(path, text, &spelled, driver)? {
         let mut loaded = expanded.read(path, text, driver)?;
         let merged = std::mem::replace(&mut loaded.text, text.to_owned());
         loaded.inlined = expanded.uses_files().then_some(merged);
         return Ok(loaded);
     }
-    let value = untyped(path, text)?;
     // The keys of a system's kind are parsed from untyped values, which lose the spelling of numbers.
     if spelled == value && !has_numeric_key(&value) {
         return parse(path, text, value, driver);

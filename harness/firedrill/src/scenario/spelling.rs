@@ -25,7 +25,11 @@ pub(super) fn as_spelled(path: &str, text: &str) -> Result<Value, ScenarioError>
 
 /// Like [`as_spelled`], for `text` that is the value of these `keys` of a scenario.
 pub(super) fn as_spelled_below(keys: &[&str], path: &str, text: &str) -> Result<Value, ScenarioError> {
-    let mut value = untyped(path, text)?;
+    respell(untyped(path, text)?, keys, path, text)
+}
+
+/// Like [`as_spelled_below`], if `text` has already been parsed into the [`untyped`] `value`.
+pub(super) fn respell(mut value: Value, keys: &[&str], path: &str, text: &str) -> Result<Value, ScenarioError> {
     let spelling = Spelling {
         value: &mut value,
         path: &mut keys.iter().map(|key| (*key).to_owned()).collect(),
