@@ -10,6 +10,8 @@ use elf::{ElfStream, abi::PT_INTERP, endian::AnyEndian};
 use nix::libc::{CLOCK_REALTIME, CLOCK_REALTIME_ALARM, TFD_TIMER_ABSTIME};
 use procfs::process::FDTarget;
 
+use super::library::SETTINGS;
+
 /// Returns why libfaketime cannot work for the executable at `path`, as a predicate such as `is statically linked`.
 /// Returns `None` if it can, or if that is unknown, as for a script.
 #[must_use]
@@ -59,11 +61,23 @@ pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Optio
     } else if !maps.contains(&*library.to_string_lossy()) {
         "has not loaded libfaketime; it must keep LD_PRELOAD and be allowed to execute files in the run directory"
     } else if super::readers::has_lost_offset_file(pid, library) {
-        "has removed FAKETIME_TIMESTAMP_FILE from its environment; keep it, as nginx does with `env FAKETIME_TIMESTAMP_FILE;`"
+        "cannot read the file that FAKETIME_TIMESTAMP_FILE names; it must keep that variable, as nginx does with \
+         `env FAKETIME_TIMESTAMP_FILE;`, and must not lose access to the run directory by a chroot or a change of its user"
+    } else if let Some(name) = lost_setting(&fs::read(proc.join("environ")).unwrap_or_default()) {
+        &format!("was started without libfaketime's setting {name}; pass on all variables whose name has FAKE in it")
     } else {
         return None;
     };
     Some(format!("`{}` (pid {pid}) {reason}", program.display()))
+}
+
+/// Returns one of the library's [`SETTINGS`] that is missing from `environ`, the environment in which a process was started.
+fn lost_setting(environ: &[u8]) -> Option<String> {
+    let variables = || environ.split(|byte| *byte == 0);
+    // Servers such as PostgreSQL overwrite this memory with their title, and then it shows nothing.
+    variables().find(|it| it.starts_with(b"FAKETIME_TIMESTAMP_FILE="))?;
+    let mut settings = SETTINGS.into_iter().map(|(name, value)| format!("{name}={value}"));
+    settings.find(|setting| !variables().any(|it| it == setting.as_bytes()))
 }
 
 /// Returns whether process `pid` has a timerfd that was last set to an absolute time of the wall clock.
@@ -71,14 +85,18 @@ fn has_wall_clock_deadline(pid: u32) -> bool {
     let descriptors = crate::procfs::descriptors_of(pid);
     let mut timers = descriptors.filter(|it| matches!(&it.target, FDTarget::AnonInode(kind) if kind == "[timerfd]"));
     timers.any(|timer| {
-        let info = fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", timer.fd)).unwrap_or_default();
-        let field = |name: &str| {
-            info.lines()
-                .find_map(|line| line.strip_prefix(name)?.trim().parse::<i32>().ok())
-        };
-        matches!(field("clockid:"), Some(CLOCK_REALTIME | CLOCK_REALTIME_ALARM))
-            && field("settime flags:").is_some_and(|it| it & TFD_TIMER_ABSTIME != 0)
+        fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", timer.fd)).is_ok_and(|info| is_wall_clock_deadline(&info))
     })
+}
+
+/// Takes a timerfd's text in `/proc/PID/fdinfo`.
+fn is_wall_clock_deadline(info: &str) -> bool {
+    let field = |name: &str| {
+        info.lines()
+            .find_map(|line| line.strip_prefix(name)?.trim().parse::<i32>().ok())
+    };
+    matches!(field("clockid:"), Some(CLOCK_REALTIME | CLOCK_REALTIME_ALARM))
+        && field("settime flags:").is_some_and(|it| it & TFD_TIMER_ABSTIME != 0)
 }
 
 #[cfg(test)]
@@ -135,5 +153,13 @@ mod tests {
             let reason = unaffected(own, &std::env::current_exe().unwrap(), None);
             assert_eq!(reason.is_some(), is_unaffected, "{clock:?}, {flags:?}: {reason:?}");
         }
+    }
+
+    /// Only a process with `CAP_WAKE_ALARM` can create these timers.
+    #[test]
+    fn only_the_alarm_on_the_wall_clock_is_a_wall_clock_deadline() {
+        let is_deadline = |clock| is_wall_clock_deadline(&format!("clockid: {clock}\nticks: 0\nsettime flags: 01\n"));
+        let clocks = [CLOCK_REALTIME_ALARM, nix::libc::CLOCK_BOOTTIME_ALARM];
+        assert_eq!(clocks.map(is_deadline), [true, false]);
     }
 }

@@ -15,8 +15,10 @@ use crate::procfs::sockets_of;
 /// The digits between an offset's milliseconds and its version.
 const MARK: &str = "00000000031415926";
 const VERSION_DIGITS: usize = 10;
-/// At each read of the clock, the library prints the path of the offset file into its data. A missing variable prints as this.
-const NO_PATH: &[u8] = b"(null)\0";
+/// The library's default offset. Its data always has one copy of this text, and a second one while the default is in effect.
+const NO_OFFSET: &[u8] = b"+0";
+/// The zeros that must follow that text, so that no number is mistaken for it. Its buffers have 256 bytes.
+const PADDING: [u8; 64] = [0; 64];
 /// Maximum bytes searched per mapping. The library's data is about 40 KiB.
 const DATA_MAX: u64 = 256 << 10;
 
@@ -62,10 +64,11 @@ pub(super) fn version_read(pid: u32, library: &Path) -> io::Result<Option<u32>> 
     Ok(versions.max())
 }
 
-/// Returns whether process `pid` had no path of an offset file in its environment when it last read the clock. For example, the
-/// workers of nginx clear their environment, and then see the real time.
+/// Returns whether process `pid` could not read an offset file when it last read the clock, and so saw the real time. For example,
+/// the workers of nginx clear their environment, and HAProxy may change its root directory.
 pub(super) fn has_lost_offset_file(pid: u32, library: &Path) -> bool {
-    static_data(pid, library).is_ok_and(|bytes| bytes.windows(NO_PATH.len()).any(|it| it == NO_PATH))
+    let default = [NO_OFFSET, &PADDING].concat();
+    static_data(pid, library).is_ok_and(|bytes| bytes.windows(default.len()).filter(|it| *it == default).count() > 1)
 }
 
 /// Returns the writable data of `library` in process `pid`, or nothing if the process has exited.

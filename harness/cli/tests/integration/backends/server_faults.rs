@@ -299,10 +299,20 @@ pub(super) fn server_that_clears_its_environment_after_a_jump_is_inconclusive() 
         { "at": "0s", "clock_jump": { "target": "all", "offset": "1h" } },
         { "at": "2s", "kill": "all", "heal_after": "100ms" },
     ]);
-    // After the restart, the server still has the library, but sees the real time.
-    let script = r#"[ ! -e started ] || unset FAKETIME_TIMESTAMP_FILE; : >started; exec "$0""#;
-    let scenario = scenario("clock", steps).system(json!({ "command": ["sh", "-c", script, program()] }));
-    scenario.expect(5, &["has removed FAKETIME_TIMESTAMP_FILE from its environment"]);
+    // After the restart, the server still has the library. It sees the real time, or would see a new offset late.
+    let unreadable = "cannot read the file that FAKETIME_TIMESTAMP_FILE names";
+    for (change, expected) in [
+        ("unset FAKETIME_TIMESTAMP_FILE", unreadable),
+        ("FAKETIME_TIMESTAMP_FILE=/absent", unreadable),
+        (
+            "unset FAKETIME_NO_CACHE",
+            "without libfaketime's setting FAKETIME_NO_CACHE=1",
+        ),
+    ] {
+        let script = format!(r#"[ ! -e started ] || {change}; : >started; exec "$0""#);
+        let scenario = scenario("clock", steps.clone()).system(json!({ "command": ["sh", "-c", script, program()] }));
+        scenario.expect(5, &[expected]);
+    }
 }
 
 pub(super) fn go_program_is_refused_or_inconclusive() {
