@@ -23,6 +23,10 @@ async fn harmless_fault_during_an_outage_leaves_the_truth_in_every_interval() {
         // The two faults overlap, and both end with the outage.
         (6, Effect::Hold, Scope::All, (0.0, 6000.0, 800.0)),
         (9, Effect::Hold, Scope::Key(1), (0.0, 6000.0, 800.0)),
+        // The outage begins just before the second fault.
+        (0, Effect::Refuse, Scope::All, (1000.0, 6000.0, 1100.0)),
+        (3, Effect::Hold, Scope::Key(1), (1000.0, 6000.0, 1300.0)),
+        (4, Effect::Refuse, Scope::Key(1), (1000.0, 6000.0, 1300.0)),
         // Deliveries are held up only after the heal.
         (9, Effect::Hold, Scope::Key(1), (700.0, 500.0, 1400.0)),
     ] {

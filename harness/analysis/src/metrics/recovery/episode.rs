@@ -74,6 +74,12 @@ impl Episode {
         at >= self.horizon && self.others.binary_search_by_key(&self.horizon, |it| it.0).is_ok()
     }
 
+    /// Returns the starts of the faults that begin during the episode or end it.
+    pub(crate) fn later_faults(&self) -> impl Iterator<Item = Nanos> {
+        let later = &self.others[self.others.partition_point(|it| it.0 <= self.counted_from())..];
+        later.iter().map(|it| it.0).take_while(|at| *at <= self.horizon)
+    }
+
     /// Returns whether another fault, or the system's reaction to its end, overlaps the time from `from` to `to`.
     pub(crate) fn has_other_fault(&self, from: Nanos, to: Nanos) -> bool {
         let mut begun = self.others.iter().take_while(|(begin, _)| *begin < to);

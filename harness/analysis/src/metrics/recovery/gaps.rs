@@ -166,8 +166,10 @@ impl<'a> Gaps<'a> {
         let gaps = self.traffic[watched].iter();
         let gaps = gaps.filter_map(|traffic| {
             let longest = traffic.longest_gap(episode, self.interval(episode, traffic)?)?;
-            let open = self.baseline.and_then(|it| traffic.gap_beyond_next_fault(episode, &it));
-            Some(open.map_or(longest, |it| longest.up_to(it)))
+            let shared = episode
+                .later_faults()
+                .filter_map(|at| traffic.gap_across(at, episode, self.baseline, self.all));
+            Some(shared.fold(longest, Measurement::up_to))
         });
         gaps.reduce(Measurement::longer).unwrap_or(Measurement::Unresolved)
     }
@@ -267,17 +269,28 @@ impl<'a> Traffic<'a> {
         }
     }
 
-    /// Measures the gap in which the next fault began, up to its real end, if an operation had already failed or been held up in it. Either
-    /// fault may be responsible for its rest.
-    fn gap_beyond_next_fault(&self, episode: &Episode, baseline: &Baseline) -> Option<Measurement> {
-        let next_fault = Some(episode.horizon).filter(|at| episode.superseded(*at))?;
-        let (before, after) = self.served.split_at(self.done_before(&self.served, next_fault));
+    /// Measures the gap in which a `later_fault` began, up to its real end, if an operation on the same shard had already failed or
+    /// been held up in it. Either fault may be responsible for its rest. A probe can be too sparse to show that, so `all` count.
+    fn gap_across(
+        &self,
+        later_fault: Nanos,
+        episode: &Episode,
+        baseline: Option<Baseline>,
+        all: &[Sample<'_>],
+    ) -> Option<Measurement> {
+        let (before, after) = self.served.split_at(self.done_before(&self.served, later_fault));
         let opening = before.last().map(|it| self.success(*it));
         let opening = opening.filter(|it| it.at >= episode.watched_from.minus(self.spacing));
         let begin = opening.unwrap_or(GapEdge::limit(episode.watched_from.max(self.samples.first()?.intended)));
-        let later = &self.samples[self.samples.partition_point(|it| it.intended < begin.at)..];
-        let mut during = later.iter().take_while(|it| it.intended < next_fault);
-        let is_open = during.any(|it| baseline.is_held(it) && baseline.unusual_from(it) < next_fault);
+        let shard = self.samples[begin.operation.unwrap_or(0)].shard;
+        let later = &all[all.partition_point(|it| it.intended < begin.at)..];
+        let mut during = later.iter().take_while(|it| it.intended < later_fault);
+        let was_held = |it: &Sample<'_>| match baseline {
+            Some(baseline) => baseline.is_held(it) && baseline.unusual_from(it) < later_fault,
+            // No latency is known to be normal for a class that had no operations in the steady phase.
+            None => !it.ok || it.done > later_fault,
+        };
+        let is_open = during.any(|it| it.shard == shard && was_held(it));
         let last = GapEdge::limit(self.samples.last()?.intended.plus(self.spacing));
         is_open.then(|| self.measure(begin, after.first().map_or(last, |it| self.success(*it))))
     }

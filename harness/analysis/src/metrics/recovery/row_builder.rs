@@ -25,7 +25,7 @@ use crate::{
             row::Row,
             sample::{Sample, count},
             sample_index::SampleIndex,
-            starvation::SeriesFindings,
+            starvation::{SeriesFindings, Starvation},
             thinning::{Totals, count_between},
         },
     },
@@ -255,12 +255,19 @@ impl RowBuilder<'_> {
         self.has_harness_lag(episode)
             || self.stalls_during(episode).next().is_some()
             || outages.any(|(outage, onset)| self.begins_before_later_fault(episode, outage, *onset))
-            || self.series.during(episode).any(|it| {
-                let is_superseded = |at| episode.superseded(at);
-                self.baseline.is_some_and(|baseline| {
-                    is_superseded(baseline.onset(it.first)) && !is_superseded(baseline.unusual_from(it.first))
-                })
-            })
+            || self.starved(Blame::System, episode).count() > self.starved(Blame::Harness, episode).count()
+    }
+
+    /// Returns the interruptions of single series that the episode is responsible for.
+    fn starved(&self, blame: Blame, episode: &Episode) -> impl Iterator<Item = &Starvation<'_>> {
+        let during = self
+            .series
+            .during(episode, self.baseline.filter(|_| blame == Blame::System));
+        // Operations in flight when the next fault starts were scheduled before it.
+        during.filter(move |it| {
+            let is_superseded = |baseline| episode.superseded(blame.onset(baseline, it.first));
+            it.is_interruption && it.is_caused_by(episode) && !self.baseline.is_some_and(is_superseded)
+        })
     }
 
     /// Returns whether a later fault may have caused `outage`, although an operation was already held up when that fault began.
@@ -268,11 +275,13 @@ impl RowBuilder<'_> {
     fn begins_before_later_fault(&self, episode: &Episode, outage: &Outage, onset: Option<Nanos>) -> bool {
         let end = outage.end(Nanos(u64::MAX));
         let is_shared = episode.superseded(end) || onset.is_some_and(|onset| episode.caused_by_later(onset, end));
-        let is_during = outage.from < episode.horizon && end > episode.effective;
         self.baseline
-            .filter(|_| is_during && is_shared)
+            .filter(|_| end > episode.effective && is_shared)
             .is_some_and(|baseline| {
-                let held = self.inside(outage).iter().filter(|s| baseline.is_held(s));
+                // An operation from before the outage's estimated start counts too, if it waited until then.
+                let from = outage.from.minus(Duration::from_nanos(outage.from_bound));
+                let near = self.index.overlapping(from, end.min(episode.horizon));
+                let held = near.filter(|s| baseline.is_held(s) && (s.intended >= outage.from || !self.is_in_outage(s)));
                 earliest(held, |s| baseline.unusual_from(s))
                     .is_some_and(|(at, _)| !episode.superseded(at) && !episode.caused_by_later(at, end))
             })
@@ -597,7 +606,8 @@ impl RowBuilder<'_> {
         let mut slices = Vec::new();
         for (outage, onset) in outages {
             let end = outage.end(Nanos(u64::MAX));
-            if outage.from >= episode.horizon || end <= episode.effective {
+            let is_shared = blame == Blame::System && self.begins_before_later_fault(episode, outage, *onset);
+            if !is_shared && (outage.from >= episode.horizon || end <= episode.effective) {
                 continue;
             }
             let onset_of_held = || {
@@ -621,7 +631,7 @@ impl RowBuilder<'_> {
                             && outage.from.0 <= at.0.saturating_add(outage.from_bound)
                     }),
             };
-            if own || (blame == Blame::System && self.begins_before_later_fault(episode, outage, *onset)) {
+            if own || is_shared {
                 slices.push(OutageSlice {
                     from: outage.from.max(episode.effective),
                     to: outage.to,
@@ -762,13 +772,7 @@ impl RowBuilder<'_> {
 
     /// Extends `first_success`, a time since `origin`, until the series that starved beyond it are served too.
     fn with_starved(&self, blame: Blame, episode: &Episode, origin: Nanos, first_success: Measurement) -> Measurement {
-        let starved = self.series.during(episode);
-        let starved = starved.filter(|it| it.is_interruption && it.to > origin && it.is_caused_by(episode));
-        // Operations in flight when the next fault starts were scheduled before it.
-        let starved = starved.filter(|it| {
-            self.baseline
-                .is_none_or(|baseline| !episode.superseded(blame.onset(baseline, it.first)))
-        });
+        let starved = self.starved(blame, episode).filter(|it| it.to > origin);
         let Some(mut waited) = first_success.value().map(|ms| Duration::from_secs_f64(ms / 1e3)) else {
             return first_success;
         };

@@ -200,6 +200,13 @@ impl Starvation<'_> {
             || !episode.has_other_fault(self.from, self.to)
     }
 
+    /// Returns whether it began and ended with a fault that overlaps the episode's.
+    pub(crate) fn is_caused_by_later(&self, episode: &Episode) -> bool {
+        // Operations in flight when a later fault starts were scheduled before it.
+        let onset = self.from.plus(self.before).plus(self.sooner.min(BLIP_MAX));
+        episode.caused_by_later(onset, self.to)
+    }
+
     /// Returns the time from `origin` to its end.
     pub(crate) fn end_since(&self, origin: Nanos) -> Measurement {
         Measurement::interval(millis(self.to.since(origin)), millis(self.sooner), millis(self.later))
@@ -293,15 +300,21 @@ impl<'a> SeriesFindings<'a> {
     }
 
     /// Returns the starvations that the episode is responsible for.
-    pub(crate) fn during(&self, episode: &Episode) -> impl Iterator<Item = &Starvation<'a>> {
+    ///
+    /// With a `baseline`, it also returns those that a later fault may have caused, but that had already held up an operation when
+    /// that fault began.
+    pub(crate) fn during(
+        &self,
+        episode: &Episode,
+        baseline: Option<Baseline>,
+    ) -> impl Iterator<Item = &Starvation<'a>> {
         let over = self.latest_end.partition_point(|end| *end <= episode.watched_from);
         let begun = self.starvations[over..].iter();
-        begun.take_while(|it| it.from < episode.horizon).filter(|it| {
-            // Operations in flight when a later fault starts were scheduled before it.
-            let onset = it.from.plus(it.before).plus(it.sooner.min(BLIP_MAX));
+        begun.take_while(|it| it.from < episode.horizon).filter(move |it| {
+            let began_earlier = |baseline: Baseline| !episode.caused_by_later(baseline.unusual_from(it.first), it.to);
             it.to > episode.watched_from
                 && (is_watched(episode, it.first) || it.is_caused_by(episode))
-                && !episode.caused_by_later(onset, it.to)
+                && (!it.is_caused_by_later(episode) || baseline.is_some_and(began_earlier))
         })
     }
 
@@ -322,9 +335,12 @@ impl<'a> SeriesFindings<'a> {
                 false => (it.to, it.later),
             };
             let lag = it.first.lag;
+            if it.is_caused_by_later(episode) {
+                return Measurement::interval(0.0, 0.0, millis(to.since(from) + before + later));
+            }
             Measurement::interval(millis(to.since(from)), millis(it.sooner + lag), millis(before + later))
         };
-        self.during(episode)
+        self.during(episode, baseline)
             .map(length)
             .fold(Measurement::None, Measurement::longer)
     }

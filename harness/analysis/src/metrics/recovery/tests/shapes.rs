@@ -538,6 +538,80 @@ fn first_success_waits_for_starved_users_of_other_shards() {
     }
 }
 
+/// The outage begins during the first fault, shortly before a harmless second one. Only every `nth` probe is sent.
+#[test]
+fn outage_that_begins_just_before_a_later_fault_raises_the_upper_limit_of_worst_gap() {
+    for (first_ends, nth) in [(11_000, 1), (11_000, 20), (11_000, 70), (6500, 70)] {
+        let mut events = run(&[(5000, first_ends), (7000, 10_000)], &[(6900, 10_000)]);
+        let mut probes = 0;
+        events.retain(|event| {
+            let is_probe = matches!(event, Event::Op(op) if op.probe && op.class == Class::Send);
+            probes += usize::from(is_probe);
+            !is_probe || probes % nth == 0
+        });
+        let gap = row(&analyse(events), "1-kill", "send", "all").worst_gap_ms;
+        assert!(gap.high() >= Some(3050.0), "until {first_ends}, one in {nth}: {gap:?}");
+    }
+}
+
+/// The first logins are scheduled at the first fault, and all succeed 2 s after a harmless second fault.
+#[test]
+fn class_without_a_baseline_shares_its_gap_with_the_next_fault() {
+    let mut events = run(&[(5000, 5500), (5900, 6000)], &[]);
+    for event in &mut events {
+        if let Event::Op(op) = event
+            && !op.probe
+            && (at(5000)..at(5200)).contains(&op.intended)
+        {
+            (op.class, op.done, op.subject) = (Class::LogIn, at(8000), Subject::Nothing);
+        }
+    }
+    let gap = row(&analyse(events), "1-kill", "log_in", "all").worst_gap_ms;
+    assert!(gap.high() >= Some(2950.0), "{gap:?}");
+}
+
+/// Answers take 900 ms when the second fault begins. Only those that are scheduled later exceed the limit of 1 s.
+#[test]
+fn slowdown_that_becomes_an_outage_after_a_later_fault_raises_the_upper_limits() {
+    for first_ends in [5500, 10_000] {
+        let mut events = run(&[(5000, first_ends), (6200, 9000)], &[]);
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && (at(5000)..at(9000)).contains(&op.intended)
+            {
+                let latency_ms = if op.intended < at(6500) { 900 } else { 1500 };
+                op.done = op.intended.plus(Duration::from_millis(latency_ms));
+            }
+        }
+        let rows = analyse_with_limit(events, "1s");
+        let row = row(&rows, "1-kill", "send", "all");
+        for (time, truth) in [(row.downtime_ms, 2500.0), (row.time_to_recover_ms, 4000.0)] {
+            let is_undecided = time.low() == Some(0.0) && time.high() >= Some(truth);
+            assert!(is_undecided, "until {first_ends}: {time:?}");
+        }
+    }
+}
+
+/// Some users wait from the first fault on. The second fault begins before any of them has exceeded the latency limit of 1 s.
+#[test]
+fn users_who_starve_into_the_next_fault_raise_the_upper_limit_of_first_success() {
+    for until in [6020, 6100, 9000] {
+        let mut events = run(&[(5000, 5500), (5800, 5900)], &[]);
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && op.class == Class::Send
+                && op.session / 10 % 3 == 1
+                && (at(5000)..at(until)).contains(&op.intended)
+            {
+                op.done = at(until + 1);
+            }
+        }
+        let first_success = row(&analyse_with_limit(events, "1s"), "1-kill", "send", "all").time_to_first_success_ms;
+        let covers = first_success.high() >= Some((until - 5000) as f64);
+        assert!(covers, "until {until}: {first_success:?}");
+    }
+}
+
 #[test]
 fn shard_has_no_gap_after_handing_off_traffic() {
     for until in [9000, 16_000] {
