@@ -16,7 +16,7 @@ use firedrill_core::{
 };
 use nix::{
     libc::SIGCHLD,
-    sched::sched_getaffinity,
+    sched::{CpuSet, sched_getaffinity},
     sys::stat::{major, minor},
     unistd::Pid,
 };
@@ -33,6 +33,8 @@ const SATURATED_MIN: Duration = Duration::from_millis(50);
 /// A thread is busy if it is runnable, and still is at each of this many further looks.
 const LOOKS: usize = 3;
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// Processor time of the run that no remaining thread accounts for may be a rounding error, if it is less than this.
+const EXITED_WORK_MIN: Duration = Duration::from_millis(30);
 /// The programs that run containers, as the kernel abbreviates their names.
 const CONTAINER_RUNTIMES: [&str; 4] = ["dockerd", "containerd", "containerd-shim", "conmon"];
 
@@ -55,28 +57,29 @@ impl HostWatch {
             containers,
             ..Sampler::default()
         };
-        Self::spawn(recorder, clock, sampler, idle_time)
+        Self::spawn(recorder, clock, sampler, idle_times)
     }
 
     fn spawn(
         recorder: Recorder,
         clock: RunClock,
         mut sampler: Sampler,
-        idle_time: fn() -> Duration,
+        idle_times: fn() -> Vec<Duration>,
     ) -> io::Result<Self> {
         let (stop, stopped) = sync_channel(1);
         let watch = move || {
             let mut before = sampler.read(clock.now());
-            let mut saturation = Saturation::default();
-            saturation.add(clock.now(), idle_time());
+            let mut saturation = Saturations::default();
+            saturation.next_interval(&before.affinities);
+            saturation.add(clock.now(), &idle_times());
             while stopped.recv_timeout(STEP) == Err(RecvTimeoutError::Timeout) {
-                saturation.add(clock.now(), idle_time());
+                saturation.add(clock.now(), &idle_times());
                 if clock.now().since(before.at) < INTERVAL {
                     continue;
                 }
                 let now = sampler.read(clock.now());
                 let mut sample = now.since(&before);
-                sample.saturated_ms = millis(std::mem::take(&mut saturation.total)).round();
+                sample.saturated_ms = millis(saturation.next_interval(&now.affinities)).round();
                 let pause = || clock.block_until(clock.now().plus(LOOK_INTERVAL));
                 sample.other_threads = is_contended(&sample).then(|| busy_threads(sampler.others(), pause));
                 recorder.record(Event::Host(sample));
@@ -104,18 +107,45 @@ fn allowed_processors() -> impl Iterator<Item = CpuTime> {
     (0..).zip(cpus).filter(move |it| is_allowed(it.0)).map(|it| it.1)
 }
 
-/// Returns the sum of the idle times of the [`allowed_processors`] since the host started.
-fn idle_time() -> Duration {
-    let idle = |cpu: CpuTime| cpu.idle_duration() + cpu.iowait_duration().unwrap_or_default();
-    allowed_processors().map(idle).sum()
+/// Returns the idle time of each processor since the host started.
+fn idle_times() -> Vec<Duration> {
+    let cpus = KernelStats::current().map(|it| it.cpu_time).unwrap_or_default();
+    let idle = |cpu: &CpuTime| cpu.idle_duration() + cpu.iowait_duration().unwrap_or_default();
+    cpus.iter().map(idle).collect()
 }
 
-/// Adds up the stretches of at least [`SATURATED_MIN`] in which no processor was idle.
+/// Follows the [`Saturation`] of each set of processors that a thread of the run is confined to. For example, an idle second
+/// processor does not help a server that is pinned to the first.
+#[derive(Default)]
+struct Saturations(Vec<(CpuSet, Saturation)>);
+
+impl Saturations {
+    fn add(&mut self, at: Nanos, idle_times: &[Duration]) {
+        for (set, saturation) in &mut self.0 {
+            let allowed = (0..).zip(idle_times).filter(|it| set.is_set(it.0).unwrap_or(true));
+            saturation.add(at, allowed.map(|it| it.1).sum());
+        }
+    }
+
+    /// Returns the longest saturated time of any set since the previous call, and follows `sets` from now on.
+    fn next_interval(&mut self, sets: &[CpuSet]) -> Duration {
+        let longest = self.0.iter_mut().map(|it| std::mem::take(&mut it.1.total)).max();
+        self.0.retain(|(set, _)| sets.contains(set));
+        for set in sets {
+            if !self.0.iter().any(|(known, _)| known == set) {
+                self.0.push((*set, Saturation::default()));
+            }
+        }
+        longest.unwrap_or_default()
+    }
+}
+
+/// Adds up the stretches of at least [`SATURATED_MIN`] in which no processor of a set was idle.
 ///
 /// CPU pressure would miss many of them. The kernel averages it over the processors, so it is 50 % if three tasks share two.
 #[derive(Default)]
 struct Saturation {
-    /// The time of the latest reading, and its [`idle_time`].
+    /// The time of the latest reading, and the sum of the [`idle_times`] of the set.
     latest: Option<(Nanos, Duration)>,
     /// The length of the current stretch.
     stretch: Duration,
@@ -205,8 +235,10 @@ struct Counters {
     /// Whether `own` is incomplete, see [`Sampler::loses_children`].
     loses_children: bool,
     pressure_us: Option<u64>,
-    /// How long each of the run's threads has waited for a processor, in nanoseconds.
-    run_queue: BTreeMap<i32, u64>,
+    /// How long each of the run's threads has run, and has waited for a processor, in nanoseconds.
+    threads: BTreeMap<i32, (u64, u64)>,
+    /// The different sets of processors that those threads may use.
+    affinities: Vec<CpuSet>,
     /// The completed requests of each disk, and their total time in milliseconds.
     disks: BTreeMap<String, (u64, u64)>,
     own_disk_bytes: u64,
@@ -240,8 +272,14 @@ impl Sampler {
         for process in processes {
             counters.own_disk_bytes += process.io().map_or(0, |io| io.read_bytes + io.write_bytes);
             let tasks = process.tasks().into_iter().flatten().flatten();
-            let waits = tasks.filter_map(|task| Some((task.tid, task.schedstat().ok()?.run_delay)));
-            counters.run_queue.extend(waits);
+            let threads = tasks.filter_map(|task| Some((task.tid, task.schedstat().ok()?)));
+            let times = threads.map(|(tid, it)| (tid, (it.sum_exec_runtime, it.run_delay)));
+            counters.threads.extend(times);
+        }
+        for tid in counters.threads.keys() {
+            let set = sched_getaffinity(Pid::from_raw(*tid)).ok();
+            let new = set.filter(|it| !counters.affinities.contains(it));
+            counters.affinities.extend(new);
         }
         let mut disks = procfs::diskstats().unwrap_or_default();
         let holds_run = |it: &procfs::DiskStat| {
@@ -315,8 +353,16 @@ impl Counters {
             false => own.map(|own| busy.saturating_sub(own)),
         };
         let pressure = self.pressure_us.zip(before.pressure_us);
-        let waits = self.run_queue.iter();
-        let waits = waits.map(|(tid, ns)| ns.saturating_sub(before.run_queue.get(tid).copied().unwrap_or(0)));
+        let threads = self.threads.iter().map(|(tid, (ran, waited))| {
+            let earlier = before.threads.get(tid).copied().unwrap_or_default();
+            (ran.saturating_sub(earlier.0), waited.saturating_sub(earlier.1))
+        });
+        let (ran, waits) = (threads.clone().map(|it| it.0).sum(), threads.map(|it| it.1));
+        let exited_work = own.map(|ticks| {
+            let all = Duration::from_millis(ticks * 1000 / procfs::ticks_per_second());
+            all.saturating_sub(Duration::from_nanos(ran))
+        });
+        let are_waits_known = !self.loses_children && exited_work.is_some_and(|it| it < EXITED_WORK_MIN);
         let latencies = self.disks.iter().filter_map(|(name, (requests, ms))| {
             let earlier = before.disks.get(name)?;
             let requests = requests.checked_sub(earlier.0).filter(|count| *count > 0)?;
@@ -331,7 +377,8 @@ impl Counters {
             other_threads: None,
             cpu_pressure: pressure.map(|(now, before)| ratio(now.saturating_sub(before), elapsed_us).min(1.0)),
             saturated_ms: 0.0,
-            run_queue_ms: waits.max().map(|ns| ratio(ns, 1_000_000)),
+            run_queue_ms: waits.clone().max().map(|ns| ratio(ns, 1_000_000)),
+            run_queue_total_ms: are_waits_known.then(|| ratio(waits.sum(), 1_000_000)),
             steal: ratio(self.steal.saturating_sub(before.steal), total),
             disk_latency_ms: latencies.reduce(f64::max),
             own_disk_bytes: self.own_disk_bytes.saturating_sub(before.own_disk_bytes),
@@ -347,7 +394,7 @@ mod tests {
     fn sample_separates_the_run_from_other_programs() {
         let before = Counters {
             own: 500,
-            run_queue: [(1, 900_000_000)].into(),
+            threads: [(1, (0, 900_000_000))].into(),
             disks: [("vda".to_owned(), (10, 10))].into(),
             ..Counters::default()
         };
@@ -359,7 +406,7 @@ mod tests {
             steal: 10,
             own: 520,
             pressure_us: Some(400_000),
-            run_queue: [(1, 950_000_000), (2, 120_000_000)].into(),
+            threads: [(1, (150_000_000, 950_000_000)), (2, (40_000_000, 120_000_000))].into(),
             disks: [("vda".to_owned(), (14, 810))].into(),
             own_disk_bytes: 7,
             ..Counters::default()
@@ -373,11 +420,18 @@ mod tests {
             cpu_pressure: None,
             saturated_ms: 0.0,
             run_queue_ms: Some(120.0),
+            run_queue_total_ms: Some(170.0),
             steal: 0.1,
             disk_latency_ms: Some(200.0),
             own_disk_bytes: 7,
         };
         assert_eq!(now.since(&before), expected);
+        now.threads.remove(&2);
+        assert_eq!(
+            now.since(&before).run_queue_total_ms,
+            None,
+            "an exited thread has run for 50 ms"
+        );
         now.own = 400;
         assert_eq!(now.since(&before).other_processors, None);
     }
@@ -401,9 +455,28 @@ mod tests {
     }
 
     #[test]
+    fn busy_processor_is_saturated_only_for_a_thread_that_is_pinned_to_it() {
+        let set = |cpus: &[usize]| {
+            let mut set = CpuSet::new();
+            cpus.iter().for_each(|cpu| set.set(*cpu).unwrap());
+            set
+        };
+        let saturated_ms = |sets: &[CpuSet]| {
+            let mut saturation = Saturations::default();
+            saturation.next_interval(sets);
+            for ms in (0..=100).step_by(25) {
+                saturation.add(Nanos::from_millis(ms), &[Duration::from_millis(ms), Duration::ZERO]);
+            }
+            saturation.next_interval(sets).as_millis()
+        };
+        assert_eq!(saturated_ms(&[set(&[0, 1]), set(&[0])]), 0);
+        assert_eq!(saturated_ms(&[set(&[0, 1]), set(&[1])]), 100);
+    }
+
+    #[test]
     fn each_sample_has_the_saturated_time_of_its_own_interval() {
         let (recorder, clock) = (Recorder::in_memory(Default::default()), RunClock::start());
-        let never_idle = || Duration::ZERO;
+        let never_idle = Vec::new;
         let _watch = HostWatch::spawn(recorder.clone(), clock, Sampler::default(), never_idle).unwrap();
         let samples = (0..600).find_map(|_| {
             clock.block_until(clock.now().plus(Duration::from_millis(100)));

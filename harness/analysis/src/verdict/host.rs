@@ -134,7 +134,10 @@ impl Overload {
 
     /// Returns whether the overload was more than a moment of the run.
     pub(crate) fn is_sustained(&self) -> bool {
-        let overloaded_ms: f64 = self.intervals.iter().map(|it| it.overloaded_ms).sum();
+        self.is_more_than_a_moment(self.intervals.iter().map(|it| it.overloaded_ms).sum())
+    }
+
+    fn is_more_than_a_moment(&self, overloaded_ms: f64) -> bool {
         overloaded_ms >= (self.sampled_ms / 10.0).min(5000.0) || self.delay_ms(0.0) >= 1000.0
     }
 
@@ -234,7 +237,7 @@ impl Overload {
             // Slow answers count as an outage, so a small delay can prolong one for as long as the overload lasts.
             let may_be_prolonged = expr.metric.unit == Unit::Millis
                 && budget.actual.low().map_or_else(
-                    || self.is_sustained(),
+                    || self.is_more_than_a_moment(self.length_ms()),
                     |low| expr.holds((low - self.length_ms()).max(0.0)),
                 );
             let may_be_slowness =

@@ -31,7 +31,8 @@ pub(crate) fn length_ms(sample: &HostSample) -> f64 {
 
 /// Returns the delay from other programs' use of the processors, throughout the interval or in a burst.
 pub(crate) fn cpu_delay_ms(sample: &HostSample) -> Option<f64> {
-    lasting_delay_ms(sample).or_else(|| burst_delay_ms(sample))
+    let delays = [lasting_delay_ms(sample), burst_delay_ms(sample)];
+    delays.into_iter().flatten().reduce(f64::max)
 }
 
 /// Returns the share of the interval in which some task waited for a processor.
@@ -52,16 +53,25 @@ fn lasting_delay_ms(sample: &HostSample) -> Option<f64> {
     (is_busy && pressure >= PRESSURE_MIN).then(|| sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)))
 }
 
-/// Returns the delay if other programs filled the processors for a part of the interval. For example, taking all processors for
-/// 120 ms is only a quarter of an interval of 500 ms.
+/// Returns the delay if other programs ran while no processor was idle. For example, taking all processors for 120 ms is only a
+/// quarter of an interval of 500 ms.
 fn burst_delay_ms(sample: &HostSample) -> Option<f64> {
-    let others_ms = sample.other_processors? * length_ms(sample) / f64::from(sample.processors);
-    let is_burst = sample.saturated_ms > 0.0
-        && others_ms >= BURST_OTHERS_MS_MIN.max(sample.saturated_ms * OTHERS_MIN_IF_WAITING)
-        && sample.run_queue_ms? >= BURST_WAIT_MS_MIN;
+    let others_ms = sample.other_processors? * length_ms(sample);
+    let (longest_ms, any_task_ms) = (sample.run_queue_ms?, pressure(sample)? * length_ms(sample));
     // Several threads of the run may have waited in turn, so the burst can be longer than the wait of any one of them.
-    let waited_ms = sample.run_queue_ms?.max(pressure(sample)? * length_ms(sample));
-    is_burst.then_some(waited_ms.min(sample.saturated_ms * BURST_PER_SATURATED_MAX))
+    let waited_ms = longest_ms.max(any_task_ms.min(sample.run_queue_total_ms.unwrap_or(f64::MAX)));
+    // A thread that has exited may have waited whenever any task did.
+    let one_thread_ms = sample.run_queue_total_ms.map_or(waited_ms, |_| longest_ms);
+    // A burst on the processor of a pinned thread is a small share of a large host, but is at least as long as the thread's wait.
+    let others_ms_min =
+        (BURST_OTHERS_MS_MIN * f64::from(sample.processors)).min(longest_ms.max(2.0 * BURST_OTHERS_MS_MIN));
+    let is_burst = sample.saturated_ms > 0.0 && others_ms >= others_ms_min && one_thread_ms >= BURST_WAIT_MS_MIN;
+    // Waiting beyond the processor time of the other programs is due to the run's own load.
+    is_burst.then_some(
+        waited_ms
+            .min(others_ms)
+            .min(sample.saturated_ms * BURST_PER_SATURATED_MAX),
+    )
 }
 
 /// Returns the share of the time that the hypervisor took, if it is large.
@@ -132,20 +142,66 @@ pub(super) fn add_sample(samples: &mut Vec<HostSample>, next: &HostSample, phase
 mod tests {
     use super::*;
 
+    /// Returns the delay in 500 ms on two processors. Some task waited for 250 ms, but no single thread for more than 100 ms.
+    fn delay_ms((other_processors, saturated_ms): (f64, f64)) -> Option<f64> {
+        cpu_delay_ms(&HostSample {
+            at: Nanos::from_millis(500),
+            processors: 2,
+            other_processors: Some(other_processors),
+            cpu_pressure: Some(0.5),
+            saturated_ms,
+            run_queue_ms: Some(100.0),
+            ..HostSample::default()
+        })
+    }
+
     #[test]
     fn burst_needs_other_programs_and_explains_no_waiting_outside_it() {
-        let delay_ms = |(other_processors, saturated_ms)| {
+        assert_eq!([(0.8, 50.0), (0.8, 300.0)].map(delay_ms), [Some(100.0), Some(250.0)]);
+        assert_eq!([(0.8, 0.0), (0.1, 50.0), (0.1, 500.0)].map(delay_ms), [None; 3]);
+    }
+
+    #[test]
+    fn burst_counts_while_the_run_saturates_the_host_but_only_with_its_own_processor_time() {
+        assert_eq!(delay_ms((0.25, 500.0)), Some(125.0));
+    }
+
+    #[test]
+    fn burst_explains_the_waits_of_known_threads_or_else_those_of_any_task() {
+        let delay_ms = |(longest_ms, run_queue_total_ms)| {
             cpu_delay_ms(&HostSample {
                 at: Nanos::from_millis(500),
                 processors: 2,
-                other_processors: Some(other_processors),
-                cpu_pressure: Some(0.5),
-                saturated_ms,
-                run_queue_ms: Some(100.0),
+                other_processors: Some(1.8),
+                cpu_pressure: Some(0.2),
+                saturated_ms: 500.0,
+                run_queue_ms: Some(longest_ms),
+                run_queue_total_ms,
                 ..HostSample::default()
             })
         };
-        assert_eq!([(0.8, 50.0), (0.4, 300.0)].map(delay_ms), [Some(100.0), Some(250.0)]);
-        assert_eq!([(0.8, 0.0), (0.1, 50.0), (0.4, 500.0)].map(delay_ms), [None; 3]);
+        let waits = [(5.0, Some(40.0)), (25.0, Some(40.0)), (5.0, None)];
+        assert_eq!(waits.map(delay_ms), [None, Some(40.0), Some(100.0)]);
+    }
+
+    #[test]
+    fn burst_on_one_processor_of_a_large_host_counts_if_it_explains_the_wait() {
+        let delay_ms = |other_processors| {
+            cpu_delay_ms(&HostSample {
+                at: Nanos::from_millis(500),
+                processors: 64,
+                other_processors: Some(other_processors),
+                cpu_pressure: Some(0.01),
+                saturated_ms: 150.0,
+                run_queue_ms: Some(140.0),
+                ..HostSample::default()
+            })
+        };
+        assert_eq!([0.2, 0.3].map(delay_ms), [None, Some(140.0)]);
+    }
+
+    #[test]
+    fn lasting_load_does_not_hide_the_longer_delay_of_a_burst() {
+        assert_eq!([(1.5, 0.0), (1.5, 300.0)].map(delay_ms), [Some(100.0), Some(250.0)]);
     }
 }

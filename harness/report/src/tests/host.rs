@@ -487,6 +487,21 @@ fn repeated_bursts_on_the_host_decide_no_budget() {
     assert_eq!([hidden, relapse], [BudgetVerdict::Unknown; 2]);
 }
 
+/// The bursts add up to less than a tenth of the run, but slow some answers in each of its last seconds.
+#[test]
+fn bursts_until_the_end_of_the_load_do_not_prove_that_the_service_never_recovers() {
+    let verdicts = [bursts()[0].clone(), bursts()[2].clone()].map(|burst| {
+        let analysis = on_host(&script(), "send.time_to_recover < 2s", &idle(), |events| {
+            (13_000..16_000)
+                .step_by(500)
+                .for_each(|at| add_burst(events, at, &burst));
+        });
+        assert_eq!(analysis.budgets[0].actual.low(), None);
+        analysis.budgets[0].verdict
+    });
+    assert_eq!(verdicts, [BudgetVerdict::Unknown, BudgetVerdict::Fail]);
+}
+
 /// The fault's outage lasts from 5 s to 6.2 s.
 #[test]
 fn short_burst_on_the_host_is_no_proof_of_a_relapse() {

@@ -19,11 +19,15 @@ pub struct HostSample {
     pub other_threads: Option<u32>,
     /// The share of the interval, 0 to 1, in which some task waited for a processor (`some` in /proc/pressure/cpu).
     pub cpu_pressure: Option<f64>,
-    /// For how long no processor was idle, in milliseconds. Only stretches of at least 50 ms count.
+    /// For how long none of the processors was idle that one thread of the run may use, in milliseconds. Only stretches of at least
+    /// 50 ms count.
     #[serde(default)]
     pub saturated_ms: f64,
     /// The longest time that one thread of the run spent waiting for a processor, in milliseconds.
     pub run_queue_ms: Option<f64>,
+    /// The sum of that time over all threads of the run. It is `None` if threads or processes did much work and exited within the
+    /// interval, because their waits are then unknown.
+    pub run_queue_total_ms: Option<f64>,
     /// The share of the processors' time, 0 to 1, that the hypervisor gave to other machines.
     pub steal: f64,
     /// The mean latency of the disk requests that completed, in milliseconds.
