@@ -63,10 +63,9 @@ pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Optio
     } else if super::readers::has_lost_offset_file(pid, library) {
         "cannot read the file that FAKETIME_TIMESTAMP_FILE names; it must keep that variable, as nginx does with \
          `env FAKETIME_TIMESTAMP_FILE;`, and must not lose access to the run directory by a chroot or a change of its user"
-    } else if let Some(name) = lost_setting(&fs::read(proc.join("environ")).unwrap_or_default()) {
-        &format!("was started without libfaketime's setting {name}; pass on all variables whose name has FAKE in it")
     } else {
-        return None;
+        let name = lost_setting(&fs::read(proc.join("environ")).ok()?)?;
+        &format!("was started without libfaketime's setting {name}; pass on all variables whose name has FAKE in it")
     };
     Some(format!("`{}` (pid {pid}) {reason}", program.display()))
 }
