@@ -22,7 +22,7 @@ pub(super) const SETTINGS: [(&str, &str); 4] = [
 ];
 
 /// Turns off features for which libfaketime 0.9.10 has no setting, by changing a name in a private copy.
-const RENAMES: [(&[u8], &[u8]); 6] = [
+const RENAMES: [(&[u8], &[u8]); 8] = [
     // Its wrapper fails sleeps until a monotonic deadline, such as Python's `time.sleep`, with EINVAL.
     (b"clock_nanosleep\0", b"Clock_nanosleep\0"),
     // These wrappers apply the offset to monotonic timers too, which then fire early or late by that much.
@@ -32,6 +32,9 @@ const RENAMES: [(&[u8], &[u8]); 6] = [
     (b"timer_gettime\0", b"Timer_gettime\0"),
     // A killed process would leave files in /dev/shm. With an invalid name, the library does without them.
     (b"/faketime_sem_", b"/faketime/sem_"),
+    // A process that cannot open its offset file would read one of these instead, which would hide that it lost the offset.
+    (b"%s/.faketimerc\0", b"/dev/null/none\0"),
+    (b"/etc/faketimerc\0", b"/dev/null/never\0"),
 ];
 
 /// libfaketime is not installed.

@@ -304,6 +304,11 @@ pub(super) fn server_that_clears_its_environment_after_a_jump_is_inconclusive() 
     for (change, expected) in [
         ("unset FAKETIME_TIMESTAMP_FILE", unreadable),
         ("FAKETIME_TIMESTAMP_FILE=/absent", unreadable),
+        // The library must not fall back to the user's own file.
+        (
+            "eval 'echo +1 >.faketimerc; export HOME=$PWD; unset FAKETIME_TIMESTAMP_FILE'",
+            unreadable,
+        ),
         (
             "unset FAKETIME_NO_CACHE",
             "without libfaketime's setting FAKETIME_NO_CACHE=1",
