@@ -474,6 +474,21 @@ mod tests {
     }
 
     #[test]
+    fn sampler_finds_the_processors_of_a_pinned_thread() {
+        let allowed = sched_getaffinity(Pid::this()).unwrap();
+        let last = (0..CpuSet::count()).rfind(|cpu| allowed.is_set(*cpu).unwrap());
+        let mut pinned = CpuSet::new();
+        pinned.set(last.unwrap()).unwrap();
+        let read = std::thread::spawn(move || {
+            // The id 0 means the calling thread.
+            nix::sched::sched_setaffinity(Pid::from_raw(0), &pinned).unwrap();
+            Sampler::default().read(Nanos(0)).affinities
+        });
+        let found = read.join().unwrap();
+        assert!(found.contains(&pinned) && found.contains(&allowed), "{found:?}");
+    }
+
+    #[test]
     fn each_sample_has_the_saturated_time_of_its_own_interval() {
         let (recorder, clock) = (Recorder::in_memory(Default::default()), RunClock::start());
         let never_idle = Vec::new;

@@ -16,7 +16,8 @@ const OTHERS_MIN_IF_WAITING: f64 = 0.25;
 const PRESSURE_MIN: f64 = 0.25;
 /// In a burst of other programs, a thread of the run waits for at least this long.
 const BURST_WAIT_MS_MIN: f64 = 20.0;
-/// In a burst, other programs use each processor for at least this long. Less can be an error of the kernel's accounting.
+/// In a burst, other programs use at least this much time on each of up to two processors. Less can be an error of the kernel's
+/// accounting. The limit does not grow with the host, because a burst on one processor can delay a pinned thread.
 const BURST_OTHERS_MS_MIN: f64 = 30.0;
 /// A burst is at most this many times as long as `saturated_ms`, which can miss 25 ms at each end of a stretch of 50 ms.
 const BURST_PER_SATURATED_MAX: f64 = 2.0;
@@ -57,21 +58,20 @@ fn lasting_delay_ms(sample: &HostSample) -> Option<f64> {
 /// quarter of an interval of 500 ms.
 fn burst_delay_ms(sample: &HostSample) -> Option<f64> {
     let others_ms = sample.other_processors? * length_ms(sample);
-    let (longest_ms, any_task_ms) = (sample.run_queue_ms?, pressure(sample)? * length_ms(sample));
-    // Several threads of the run may have waited in turn, so the burst can be longer than the wait of any one of them.
-    let waited_ms = longest_ms.max(any_task_ms.min(sample.run_queue_total_ms.unwrap_or(f64::MAX)));
-    // A thread that has exited may have waited whenever any task did.
-    let one_thread_ms = sample.run_queue_total_ms.map_or(waited_ms, |_| longest_ms);
-    // A burst on the processor of a pinned thread is a small share of a large host, but is at least as long as the thread's wait.
-    let others_ms_min =
-        (BURST_OTHERS_MS_MIN * f64::from(sample.processors)).min(longest_ms.max(2.0 * BURST_OTHERS_MS_MIN));
-    let is_burst = sample.saturated_ms > 0.0 && others_ms >= others_ms_min && one_thread_ms >= BURST_WAIT_MS_MIN;
+    if sample.saturated_ms <= 0.0 || others_ms < BURST_OTHERS_MS_MIN * f64::from(sample.processors.min(2)) {
+        return None;
+    }
+    let burst_ms = length_ms(sample).min(sample.saturated_ms * BURST_PER_SATURATED_MAX);
     // Waiting beyond the processor time of the other programs is due to the run's own load.
-    is_burst.then_some(
-        waited_ms
-            .min(others_ms)
-            .min(sample.saturated_ms * BURST_PER_SATURATED_MAX),
-    )
+    let most_ms = burst_ms.min(others_ms);
+    // A thread that has exited may have waited throughout the burst.
+    let Some(total_ms) = sample.run_queue_total_ms else {
+        return Some(most_ms);
+    };
+    let longest_ms = sample.run_queue_ms.filter(|ms| *ms >= BURST_WAIT_MS_MIN)?;
+    // Several threads of the run may have waited in turn, so the burst can be longer than the wait of any one of them.
+    let in_turn_ms = total_ms.min(pressure(sample)? * length_ms(sample));
+    Some(longest_ms.max(in_turn_ms).min(most_ms))
 }
 
 /// Returns the share of the time that the hypervisor took, if it is large.
@@ -151,6 +151,7 @@ mod tests {
             cpu_pressure: Some(0.5),
             saturated_ms,
             run_queue_ms: Some(100.0),
+            run_queue_total_ms: Some(400.0),
             ..HostSample::default()
         })
     }
@@ -167,25 +168,25 @@ mod tests {
     }
 
     #[test]
-    fn burst_explains_the_waits_of_known_threads_or_else_those_of_any_task() {
+    fn burst_explains_the_waits_of_known_threads_or_else_its_whole_length() {
         let delay_ms = |(longest_ms, run_queue_total_ms)| {
             cpu_delay_ms(&HostSample {
                 at: Nanos::from_millis(500),
                 processors: 2,
                 other_processors: Some(1.8),
                 cpu_pressure: Some(0.2),
-                saturated_ms: 500.0,
+                saturated_ms: 150.0,
                 run_queue_ms: Some(longest_ms),
                 run_queue_total_ms,
                 ..HostSample::default()
             })
         };
         let waits = [(5.0, Some(40.0)), (25.0, Some(40.0)), (5.0, None)];
-        assert_eq!(waits.map(delay_ms), [None, Some(40.0), Some(100.0)]);
+        assert_eq!(waits.map(delay_ms), [None, Some(40.0), Some(300.0)]);
     }
 
     #[test]
-    fn burst_on_one_processor_of_a_large_host_counts_if_it_explains_the_wait() {
+    fn burst_on_one_processor_of_a_large_host_counts() {
         let delay_ms = |other_processors| {
             cpu_delay_ms(&HostSample {
                 at: Nanos::from_millis(500),
@@ -194,10 +195,11 @@ mod tests {
                 cpu_pressure: Some(0.01),
                 saturated_ms: 150.0,
                 run_queue_ms: Some(140.0),
+                run_queue_total_ms: Some(140.0),
                 ..HostSample::default()
             })
         };
-        assert_eq!([0.2, 0.3].map(delay_ms), [None, Some(140.0)]);
+        assert_eq!([0.1, 0.3].map(delay_ms), [None, Some(140.0)]);
     }
 
     #[test]

@@ -422,6 +422,7 @@ fn bursts() -> [HostSample; 3] {
         cpu_pressure: Some(0.28),
         saturated_ms: 100.0,
         run_queue_ms: Some(75.0),
+        run_queue_total_ms: Some(200.0),
         ..idle()
     };
     let others = HostSample {
