@@ -12,6 +12,8 @@ use procfs::process::FDTarget;
 
 use super::library::SETTINGS;
 
+const KEEP_SETTINGS: &str = "pass on all variables whose name has FAKE in it";
+
 /// Returns why libfaketime cannot work for the executable at `path`, as a predicate such as `is statically linked`.
 /// Returns `None` if it can, or if that is unknown, as for a script.
 #[must_use]
@@ -63,9 +65,12 @@ pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Optio
     } else if super::readers::has_lost_offset_file(pid, library) {
         "cannot read the file that FAKETIME_TIMESTAMP_FILE names; it must keep that variable, as nginx does with \
          `env FAKETIME_TIMESTAMP_FILE;`, and must not lose access to the run directory by a chroot or a change of its user"
+    } else if let Some(name) = lost_setting(&fs::read(proc.join("environ")).ok()?) {
+        &format!("was started without libfaketime's setting {name}; {KEEP_SETTINGS}")
+    } else if super::readers::has_default_settings(pid, library) {
+        &format!("was started without one of libfaketime's settings; {KEEP_SETTINGS}")
     } else {
-        let name = lost_setting(&fs::read(proc.join("environ")).ok()?)?;
-        &format!("was started without libfaketime's setting {name}; pass on all variables whose name has FAKE in it")
+        return None;
     };
     Some(format!("`{}` (pid {pid}) {reason}", program.display()))
 }

@@ -3,13 +3,22 @@
 //! libfaketime keeps the text of that file in its static data. The text ends in a version number, written as decimal
 //! places far below a nanosecond. File access events would be simpler, but without root they do not name the process.
 
-use std::{collections::BTreeSet, fs, io, os::unix::fs::FileExt as _, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, ErrorKind, Read as _, Write as _},
+    os::unix::fs::FileExt as _,
+    path::Path,
+    process::{Command, Stdio},
+    sync::OnceLock,
+};
 
 use procfs::{
     ProcError,
     process::{MMPermissions, MMapPath, Process},
 };
 
+use super::library::SETTINGS;
 use crate::procfs::sockets_of;
 
 /// The digits between an offset's milliseconds and its version.
@@ -58,7 +67,7 @@ pub(super) fn program_of(pid: u32) -> Option<Vec<u8>> {
 
 /// Returns the newest version in the memory of `library` in process `pid`, or `None` if there is none or it has exited.
 pub(super) fn version_read(pid: u32, library: &Path) -> io::Result<Option<u32>> {
-    let bytes = static_data(pid, library)?;
+    let bytes = static_data(pid, library)?.concat();
     let texts = bytes.windows(MARK.len() + VERSION_DIGITS);
     let versions = texts.filter_map(|text| str::from_utf8(text.strip_prefix(MARK.as_bytes())?).ok()?.parse().ok());
     Ok(versions.max())
@@ -68,28 +77,63 @@ pub(super) fn version_read(pid: u32, library: &Path) -> io::Result<Option<u32>> 
 /// the workers of nginx clear their environment, and HAProxy may change its root directory.
 pub(super) fn has_lost_offset_file(pid: u32, library: &Path) -> bool {
     let default = [NO_OFFSET, &PADDING].concat();
-    static_data(pid, library).is_ok_and(|bytes| bytes.windows(default.len()).filter(|it| *it == default).count() > 1)
+    let bytes = static_data(pid, library).unwrap_or_default().concat();
+    bytes.windows(default.len()).filter(|it| *it == default).count() > 1
 }
 
-/// Returns the writable data of `library` in process `pid`, or nothing if the process has exited.
-fn static_data(pid: u32, library: &Path) -> io::Result<Vec<u8>> {
+/// Returns whether `library` in process `pid` caches the offset or shifts the monotonic clock, as it does without its [`SETTINGS`].
+/// Unlike the environment of the process, this shows even after the process has overwritten that with its title.
+pub(super) fn has_default_settings(pid: u32, library: &Path) -> bool {
+    static FLAGS: OnceLock<Vec<usize>> = OnceLock::new();
+    // The library reads its settings before its offset file.
+    if !matches!(version_read(pid, library), Ok(Some(_))) {
+        return false;
+    }
+    let flags = FLAGS.get_or_init(|| flags_that_settings_clear(library).unwrap_or_default());
+    initialised_words(pid, library).is_ok_and(|words| flags.iter().any(|at| words.get(*at) == Some(&1)))
+}
+
+/// Returns the indices of the [`initialised_words`] that the [`SETTINGS`] change from 1 to 0. The library has no symbols for them, so
+/// this compares a process that has the settings with one that does not.
+fn flags_that_settings_clear(library: &Path) -> io::Result<Vec<usize>> {
+    let words_with = |settings: &[(&str, &str)]| {
+        let mut cat = Command::new("/bin/cat");
+        cat.env_clear()
+            .env("LD_PRELOAD", library)
+            .envs(settings.iter().copied());
+        let mut cat = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let (mut input, mut output) = cat.stdin.take().zip(cat.stdout.take()).ok_or(ErrorKind::BrokenPipe)?;
+        // The echo shows that the program has initialised its libraries.
+        let echoed = input.write_all(b"\n").and_then(|()| output.read_exact(&mut [0]));
+        let words = echoed.and_then(|()| initialised_words(cat.id(), library));
+        let _ = cat.kill().and_then(|()| cat.wait());
+        words
+    };
+    let pairs = words_with(&[])?.into_iter().zip(words_with(&SETTINGS)?).enumerate();
+    Ok(pairs.filter(|(_, pair)| *pair == (1, 0)).map(|(at, _)| at).collect())
+}
+
+fn initialised_words(pid: u32, library: &Path) -> io::Result<Vec<u32>> {
+    let [bytes, _] = static_data(pid, library)?;
+    Ok(bytes.as_chunks().0.iter().copied().map(u32::from_ne_bytes).collect())
+}
+
+/// Returns the initialised and the zeroed data of `library` in process `pid`. Both are empty if the process has exited.
+fn static_data(pid: u32, library: &Path) -> io::Result<[Vec<u8>; 2]> {
     let opened = Process::new(pid.cast_signed()).and_then(|process| Ok((process.maps()?.0, process.mem()?)));
     let (maps, memory) = match opened {
         Ok(opened) => opened,
         Err(error @ ProcError::PermissionDenied(_)) => return Err(io::Error::other(error)),
-        Err(_) => return Ok(Vec::new()),
+        Err(_) => return Ok(Default::default()),
     };
     let file = MMapPath::Path(library.to_owned());
     // The library's last mapping holds its initialised data, and the next one the zeroed data.
     let last = maps.iter().rposition(|map| map.pathname == file).unwrap_or(maps.len());
-    let data = maps[last..].iter().take(2);
-    let mut bytes = Vec::new();
-    for map in data.filter(|map| map.perms.contains(MMPermissions::WRITE)) {
+    let read = |at: usize| {
+        let map = maps.get(at).filter(|map| map.perms.contains(MMPermissions::WRITE))?;
         let (start, end) = map.address;
         let mut part = vec![0; (end - start).min(DATA_MAX) as usize];
-        if memory.read_exact_at(&mut part, start).is_ok() {
-            bytes.append(&mut part);
-        }
-    }
-    Ok(bytes)
+        memory.read_exact_at(&mut part, start).ok().map(|()| part)
+    };
+    Ok([last, last + 1].map(|at| read(at).unwrap_or_default()))
 }

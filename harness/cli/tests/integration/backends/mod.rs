@@ -199,6 +199,7 @@ pub(crate) fn tests() -> Vec<Test> {
         clock_faults_shift_only_the_wall_clock_of_their_target,
         clock_fault_that_the_server_does_not_see_is_inconclusive,
         server_that_clears_its_environment_after_a_jump_is_inconclusive);
+    add!([Faketime, Perl], server_faults: lost_clock_setting_is_noticed_behind_a_process_title);
     add!([Faketime], applications: clock_skew_counts_on_a_worker_with_a_socket,
         clock_faults_notice_a_brief_helper_without_the_library,
         clock_jump_is_checked_until_the_end_of_the_run);

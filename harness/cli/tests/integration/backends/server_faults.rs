@@ -320,6 +320,23 @@ pub(super) fn server_that_clears_its_environment_after_a_jump_is_inconclusive() 
     }
 }
 
+pub(super) fn lost_clock_setting_is_noticed_behind_a_process_title() {
+    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
+    let lost = ["was started without one of libfaketime's settings"].as_slice();
+    for (variable, exit, expected) in [
+        ("FAKETIME_NO_CACHE", 5, lost),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", 5, lost),
+        ("UNRELATED", 0, &[]),
+    ] {
+        // Perl writes the title over the environment that /proc shows. The server starts after that.
+        let helper = r#"perl -e '$0 = "helper"; open F, ">titled"; sleep 60'"#;
+        let script =
+            format!(r#"(unset {variable}; exec {helper}) & until [ -e titled ]; do sleep 0.01; done; exec "$0""#);
+        let scenario = scenario("clock", steps.clone()).system(json!({ "command": ["sh", "-c", script, program()] }));
+        scenario.expect(exit, expected);
+    }
+}
+
 pub(super) fn go_program_is_refused_or_inconclusive() {
     let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
     for command in [json!(["etcd"]), json!(["sh", "-c", "exec etcd"])] {
