@@ -221,6 +221,17 @@ struct Sampler {
     loses_children: bool,
 }
 
+type OtherTicks = BTreeMap<i32, (u64, u64)>;
+
+/// Returns the time that the other programs used between two readings.
+fn used_since(now: &OtherTicks, before: &OtherTicks) -> u64 {
+    let earlier = |pid| before.get(pid).map_or(0, |it| it.0);
+    let by_survivors = now.iter().map(|(pid, it)| it.0.saturating_sub(earlier(pid))).sum();
+    // A parent gains the whole time of a child that it reaps, but only the child's time since the earlier reading is new.
+    let [all_now, all_before] = [now, before].map(|it| it.values().map(|it| it.1).sum::<u64>());
+    all_now.saturating_sub(all_before).max(by_survivors)
+}
+
 /// The kernel's counters at one time. Processor times are in clock ticks.
 #[derive(Debug, Default)]
 struct Counters {
@@ -230,8 +241,9 @@ struct Counters {
     busy: u64,
     steal: u64,
     own: u64,
-    /// The time of each other program that is visible, by pid. It is read only if `own` may become incomplete.
-    others: Option<BTreeMap<i32, u64>>,
+    /// The time of each other program that is visible, by pid: without and with its reaped children. It is read only if `own` may
+    /// become incomplete.
+    others: Option<OtherTicks>,
     /// Whether `own` is incomplete, see [`Sampler::loses_children`].
     loses_children: bool,
     pressure_us: Option<u64>,
@@ -300,9 +312,9 @@ impl Sampler {
         others.map(|((pid, _), _)| *pid)
     }
 
-    fn other_ticks(&self) -> BTreeMap<i32, u64> {
+    fn other_ticks(&self) -> OtherTicks {
         let stats = self.others().filter_map(crate::procfs::stat);
-        stats.map(|stat| (stat.pid, ticks(&stat))).collect()
+        stats.map(|it| (it.pid, (it.utime + it.stime, ticks(&it)))).collect()
     }
 
     fn own_processes(&mut self) -> Vec<Process> {
@@ -344,12 +356,11 @@ impl Counters {
         let busy = self.busy.saturating_sub(before.busy);
         let others = match self.loses_children {
             // The remainder would include the run's lost children, so only the programs that can be seen count.
-            true => self.others.as_ref().zip(before.others.as_ref()).map(|(now, before)| {
-                let used = now
-                    .iter()
-                    .map(|(pid, ticks)| ticks.saturating_sub(before.get(pid).copied().unwrap_or(0)));
-                used.sum::<u64>().min(busy)
-            }),
+            true => self
+                .others
+                .as_ref()
+                .zip(before.others.as_ref())
+                .map(|(now, before)| used_since(now, before).min(busy)),
             false => own.map(|own| busy.saturating_sub(own)),
         };
         let pressure = self.pressure_us.zip(before.pressure_us);
@@ -512,7 +523,7 @@ mod tests {
             processors: 2,
             total: busy,
             busy,
-            others: Some([(7, other)].into()),
+            others: Some([(7, (other, other))].into()),
             loses_children: true,
             ..Counters::default()
         };
@@ -532,6 +543,17 @@ mod tests {
         nix::sys::signal::kill(Pid::from_raw(child.trim().parse().unwrap()), nix::sys::signal::SIGKILL).unwrap();
         parent.kill().and_then(|()| parent.wait()).unwrap();
         assert!(is_noticed);
+    }
+
+    #[test]
+    fn earlier_time_of_another_programs_child_does_not_count_again_when_it_exits() {
+        let before = [(7, (10, 10)), (8, (900, 900))].into();
+        assert_eq!(used_since(&[(7, (12, 932))].into(), &before), 22, "7 has reaped 8");
+        assert_eq!(
+            used_since(&[(7, (12, 12))].into(), &before),
+            2,
+            "no visible process has"
+        );
     }
 
     #[test]
