@@ -339,21 +339,28 @@ fn harness_problems_never_fail_the_system() {
 
 #[test]
 fn saturated_host_is_named_when_a_run_fails() {
-    let run = |budget: &str, idle_processors: f64| {
+    let run = |budget: &str, saturated_ms: f64| {
         let script = with_plan(script(), "/expect/recovery", json!([budget]));
         let analysis = edited(&script, |events| {
-            for event in events {
-                let Event::Phase(phase) = event else { continue };
-                phase.host_idle_ms = Some(phase.at.as_millis_f64() * idle_processors);
-            }
+            events.extend((0..32).map(|n| {
+                Event::Host(firedrill_core::history::HostSample {
+                    from: Nanos::from_millis(n * 500),
+                    at: Nanos::from_millis(n * 500 + 500),
+                    processors: 2,
+                    other_processors: Some(0.0),
+                    saturated_ms,
+                    ..Default::default()
+                })
+            }));
         });
         let is_named = summary(&analysis, false).contains("host was saturated");
+        assert_eq!(analysis.load.saturated_share, Some(saturated_ms / 500.0));
         assert_eq!(analysis.blames_host, is_named);
         (analysis.exit(), is_named)
     };
-    assert_eq!(run("send.time_to_recover < 500ms", 0.02), (Exit::Budget, true));
-    assert_eq!(run("send.time_to_recover < 500ms", 1.0), (Exit::Budget, false));
-    assert_eq!(run("send.time_to_recover < 5s", 0.02), (Exit::Pass, false));
+    assert_eq!(run("send.time_to_recover < 500ms", 300.0), (Exit::Budget, true));
+    assert_eq!(run("send.time_to_recover < 500ms", 200.0), (Exit::Budget, false));
+    assert_eq!(run("send.time_to_recover < 5s", 300.0), (Exit::Pass, false));
 }
 
 /// The first fault is healed at 6 s, and the second one lasts from 8 s to 8.5 s.

@@ -9,7 +9,7 @@ use firedrill_core::{
 
 use crate::{
     metrics::Quantiles,
-    window::{History, LogicalOp},
+    window::{History, LogicalOp, host::saturated_share},
 };
 
 /// Counts of the offered operations by outcome, and the load generator's health.
@@ -30,9 +30,9 @@ pub struct LoadSummary {
     /// The average number of processors used by the harness process under load. `None` if the OS does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub processors: Option<f64>,
-    /// The average number of idle processors on the host meanwhile. `None` if the OS does not report it.
+    /// The share of that time, 0 to 1, in which the run had no idle processor. `None` if the host was not sampled.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub idle_processors: Option<f64>,
+    pub saturated_share: Option<f64>,
 }
 
 impl LoadSummary {
@@ -127,7 +127,7 @@ impl LoadTally {
         LoadSummary {
             lag_p99_ms: (lag_p99 * 1000.0).round() / 1000.0,
             processors: history.phases.processors().map(|it| (it * 1000.0).round() / 1000.0),
-            idle_processors: history.phases.idle_processors().map(|it| (it * 100.0).round() / 100.0),
+            saturated_share: saturated_share(history).map(|it| (it * 100.0).round() / 100.0),
             ..self.counts
         }
     }

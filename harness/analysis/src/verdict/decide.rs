@@ -30,8 +30,9 @@ use crate::{
     window::{History, SystemView},
 };
 
-/// The host counts as saturated when fewer processors than this were idle on average.
-const SATURATED_BELOW: f64 = 0.1;
+/// The host counts as saturated if no processor was idle for this share of the load. An average of the idle time would hide that,
+/// because a system often idles during a fault, and is busiest while it recovers.
+const SATURATED_SHARE_MIN: f64 = 0.5;
 
 const DRIVER_FAILED: &str = "the driver failed";
 const STOPPED: &str = "the run was stopped at its first violation";
@@ -331,9 +332,9 @@ fn reason_from_budget(budget: &BudgetResult) -> Option<Reason> {
 }
 
 fn saturation(load: &LoadSummary) -> Option<String> {
-    let idle = load.idle_processors.filter(|idle| *idle < SATURATED_BELOW)?;
+    let percent = load.saturated_share.filter(|share| *share >= SATURATED_SHARE_MIN)? * 100.0;
     Some(format!(
-        "the host was saturated ({idle:.2} processors idle), so times include waiting for a processor; \
-         if other programs were running, repeat the run without them"
+        "the host was saturated for {percent:.0} % of the load, so the times include waiting for a processor; \
+         use more or faster processors, or lower the rate"
     ))
 }

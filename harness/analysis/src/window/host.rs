@@ -6,8 +6,10 @@ use std::{ops::Range, time::Duration};
 
 use firedrill_core::{
     base::{Nanos, millis},
-    history::HostSample,
+    history::{HostSample, Phase},
 };
+
+use super::History;
 
 /// The share of the processors that other programs must use. One busy processor of two usually leaves enough.
 const OTHERS_MIN: f64 = 0.65;
@@ -121,6 +123,14 @@ pub(crate) fn processor_delay_ms(samples: &[HostSample], during: Range<Nanos>) -
     overlapping(samples, during).filter_map(|it| delay_ms(it, None)).sum()
 }
 
+/// Returns the share of the time from the steady phase to the end of the load in which the run had no idle processor.
+pub(crate) fn saturated_share(history: &History) -> Option<f64> {
+    let samples = overlapping(&history.host, history.phases.start(Phase::Steady)?..history.load_end());
+    let times = samples.map(|it| (it.saturated_ms, length_ms(it)));
+    let (saturated_ms, all_ms) = times.reduce(|a, b| (a.0 + b.0, a.1 + b.1))?;
+    (all_ms > 0.0).then(|| (saturated_ms / all_ms).min(1.0))
+}
+
 /// Adds `next` to `samples`. The current phase began at `phase_start`.
 pub(super) fn add_sample(samples: &mut Vec<HostSample>, next: &HostSample, phase_start: Nanos) {
     let is_calm = |it: &HostSample| cpu_delay_ms(it).or(steal(it)).or(slow_disk_ms(it)).is_none();
@@ -130,6 +140,7 @@ pub(super) fn add_sample(samples: &mut Vec<HostSample>, next: &HostSample, phase
                 from: last.from,
                 at: next.at,
                 processors: last.processors,
+                saturated_ms: last.saturated_ms + next.saturated_ms,
                 own_disk_bytes: last.own_disk_bytes + next.own_disk_bytes,
                 ..HostSample::default()
             };

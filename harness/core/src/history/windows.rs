@@ -227,12 +227,11 @@ fn earliest(times: impl Iterator<Item = Option<Nanos>>) -> Option<Nanos> {
     times.flatten().min()
 }
 
-/// The start time of each phase, and the CPU counters at that time.
+/// The start time of each phase, and the CPU time of the harness at that time.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Phases {
     starts: Vec<(Phase, Nanos)>,
     processor_ms: Vec<Option<f64>>,
-    host_idle_ms: Vec<Option<f64>>,
 }
 
 impl Phases {
@@ -254,7 +253,6 @@ impl Phases {
         Self {
             starts: kept.iter().map(|e| (e.phase, e.at)).collect(),
             processor_ms: kept.iter().map(|e| e.processor_ms).collect(),
-            host_idle_ms: kept.iter().map(|e| e.host_idle_ms).collect(),
         }
     }
 
@@ -262,19 +260,9 @@ impl Phases {
     /// phase) to the end of the load. Returns `None` if the history lacks the data.
     #[must_use]
     pub fn processors(&self) -> Option<f64> {
-        self.rate_under_load(&self.processor_ms)
-    }
-
-    /// Returns the average number of idle processors on the host, over the same interval as [`Self::processors`].
-    #[must_use]
-    pub fn idle_processors(&self) -> Option<f64> {
-        self.rate_under_load(&self.host_idle_ms)
-    }
-
-    fn rate_under_load(&self, counter_ms: &[Option<f64>]) -> Option<f64> {
         let first = |from: Phase| self.starts.iter().position(|(phase, _)| *phase >= from);
         let (from, to) = first(Phase::Steady).zip(first(Phase::Drain))?;
-        let used = counter_ms[to]? - counter_ms[from]?;
+        let used = self.processor_ms[to]? - self.processor_ms[from]?;
         let elapsed = millis(self.starts[to].1.since(self.starts[from].1));
         (elapsed > 0.0).then(|| used / elapsed)
     }
@@ -333,7 +321,6 @@ mod tests {
             at: Nanos::from_millis(ms),
             phase,
             processor_ms: used,
-            host_idle_ms: Some(Nanos::from_millis(2 * ms).as_millis_f64()),
         };
         let events = [
             at(Phase::WarmUp, 0, Some(900.0)),
@@ -342,7 +329,6 @@ mod tests {
             at(Phase::Fence, 6000, Some(9000.0)),
         ];
         assert_eq!(Phases::new(&events).processors(), Some(0.25));
-        assert_eq!(Phases::new(&events).idle_processors(), Some(2.0));
         let silent = events.map(|event| PhaseEvent::new(event.at, event.phase));
         assert_eq!(Phases::new(&silent).processors(), None);
     }

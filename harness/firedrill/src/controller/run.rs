@@ -164,7 +164,6 @@ impl Run {
             at: self.clock.now(),
             phase,
             processor_ms: is_real.then(processor_ms).flatten(),
-            host_idle_ms: is_real.then(host_idle_ms).flatten(),
         }));
         self.channels.phase.send_replace(Some(phase));
     }
@@ -286,13 +285,6 @@ pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
 fn processor_ms() -> Option<f64> {
     let used = nix::time::clock_gettime(nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID).ok()?;
     Some(millis(Duration::from(used)))
-}
-
-/// Returns the idle time of all processors since boot (proc_uptime(5)). Zero means that the kernel does not count it.
-fn host_idle_ms() -> Option<f64> {
-    let uptime = std::fs::read_to_string("/proc/uptime").ok()?;
-    let seconds: f64 = uptime.split_whitespace().nth(1)?.parse().ok()?;
-    (seconds > 0.0).then_some(seconds * 1e3)
 }
 
 /// Adds `one` to `all`. For a class present in both, success rate and latency come from the busier system.

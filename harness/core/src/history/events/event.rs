@@ -226,20 +226,16 @@ pub struct PhaseEvent {
     /// CPU time used so far by all threads of the harness, in milliseconds. `None` if the OS does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub processor_ms: Option<f64>,
-    /// Idle time of all the host's processors since it booted, in milliseconds. `None` if the kernel does not report it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub host_idle_ms: Option<f64>,
 }
 
 impl PhaseEvent {
-    /// Creates an event without CPU times.
+    /// Creates an event without a CPU time.
     #[must_use]
     pub const fn new(at: Nanos, phase: Phase) -> Self {
         Self {
             at,
             phase,
             processor_ms: None,
-            host_idle_ms: None,
         }
     }
 }
