@@ -10,6 +10,9 @@ const OVERRIDE: &str = "FIREDRILL_LIBFAKETIME";
 /// The thread-safe build of the library.
 const NAME: &str = "libfaketimeMT.so.1";
 
+/// Environment variable that names a node's offset file.
+pub(super) const FILE_VARIABLE: &str = "FAKETIME_TIMESTAMP_FILE";
+
 /// Settings of the library that are the same for all nodes.
 pub(super) const SETTINGS: [(&str, &str); 4] = [
     // Otherwise a new offset takes up to 10 s to apply.
@@ -71,6 +74,13 @@ pub(super) fn install(path: &Path) -> io::Result<()> {
         // The first occurrence of a symbol's name is the one in the symbol table.
         if let Some(at) = bytes.windows(old.len()).position(|window| window == old) {
             bytes[at..at + new.len()].copy_from_slice(new);
+        }
+    }
+    // Other variables of the library, such as FAKETIME and FAKETIME_SKIP_CMDS, would override the offset.
+    let is_ours = |text: &[u8]| text == FILE_VARIABLE.as_bytes() || SETTINGS.iter().any(|it| text == it.0.as_bytes());
+    for text in bytes.split_mut(|byte| *byte == 0) {
+        if text.starts_with(b"FAKETIME") && !is_ours(text) {
+            text[0] = b'f';
         }
     }
     fs::write(path, bytes)

@@ -199,11 +199,10 @@ impl WallClocks for FakeTime {
     }
 
     fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
-        let disk = self.with(node, |clock| Ok(clock.disk.clone()))?;
+        let (file, disk) = self.with(node, |clock| Ok((clock.file.clone(), clock.disk.clone())))?;
         let library = self.library();
-        Ok(pids
-            .iter()
-            .find_map(|pid| program::unaffected(*pid, &library, disk.as_deref())))
+        let unaffected = |pid: &u32| program::unaffected(*pid, &library, &file, disk.as_deref());
+        Ok(pids.iter().find_map(unaffected))
     }
 }
 
@@ -232,7 +231,7 @@ impl FakeTime {
             .or_else(|| std::env::var("LD_PRELOAD").ok());
         let preload = format!("{} {}", dir.join(LIBRARY).display(), others.unwrap_or_default());
         let file = file.to_string_lossy();
-        let own = [("LD_PRELOAD", preload.trim_end()), ("FAKETIME_TIMESTAMP_FILE", &*file)];
+        let own = [("LD_PRELOAD", preload.trim_end()), (library::FILE_VARIABLE, &*file)];
         let settings = own.into_iter().chain(library::SETTINGS);
         node.env
             .extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));

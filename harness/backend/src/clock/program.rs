@@ -8,7 +8,7 @@ use std::{
 
 use elf::{ElfStream, abi::PT_INTERP, endian::AnyEndian};
 use nix::libc::{CLOCK_REALTIME, CLOCK_REALTIME_ALARM, TFD_TIMER_ABSTIME};
-use procfs::process::FDTarget;
+use procfs::process::{FDTarget, LimitValue};
 
 use super::library::SETTINGS;
 
@@ -39,8 +39,9 @@ pub fn unsupported(path: &Path) -> Option<&'static str> {
 
 /// Describes why process `pid` does not get its time from `library`. Returns `None` if it does, has exited or is still loading its
 /// libraries. Programs below `disk` are not opened, because the harness serves that file system itself.
-pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Option<String> {
-    let proc = PathBuf::from(format!("/proc/{pid}"));
+pub(super) fn unaffected(pid: u32, library: &Path, offset_file: &Path, disk: Option<&Path>) -> Option<String> {
+    let thread = live_thread(pid);
+    let proc = PathBuf::from(format!("/proc/{thread}"));
     let exe = proc.join("exe");
     let (program, maps) = match fs::read_link(&exe).and_then(|program| Ok((program, fs::read(proc.join("maps"))?))) {
         Ok(found) => found,
@@ -56,23 +57,44 @@ pub(super) fn unaffected(pid: u32, library: &Path, disk: Option<&Path>) -> Optio
         "is on the FUSE disk and cannot be inspected"
     } else if let Some(reason) = unsupported(&exe) {
         reason
-    } else if has_wall_clock_deadline(pid) {
+    } else if has_wall_clock_deadline(thread) {
         "has a timerfd with a deadline on the wall clock, which the kernel compares with the real time"
     } else if !has_started {
         return None;
     } else if !maps.contains(&*library.to_string_lossy()) {
         "has not loaded libfaketime; it must keep LD_PRELOAD and be allowed to execute files in the run directory"
-    } else if super::readers::has_lost_offset_file(pid, library) {
+    } else if super::readers::has_lost_offset_file(thread, library) {
         "cannot read the file that FAKETIME_TIMESTAMP_FILE names; it must keep that variable, as nginx does with \
          `env FAKETIME_TIMESTAMP_FILE;`, and must not lose access to the run directory by a chroot or a change of its user"
+    } else if super::readers::reads_another_file(thread, library, offset_file) {
+        "reads a copy of the file that FAKETIME_TIMESTAMP_FILE names; it must keep that path, and a chroot needs a bind mount of \
+         the file's directory"
+    } else if may_have_lacked_descriptors(thread) {
+        "has come close to its limit of open files, and sees the real time whenever it can open none; raise that limit"
     } else if let Some(name) = lost_setting(&fs::read(proc.join("environ")).ok()?) {
         &format!("was started without libfaketime's setting {name}; {KEEP_SETTINGS}")
-    } else if super::readers::has_default_settings(pid, library) {
+    } else if super::readers::has_default_settings(thread, library, offset_file) {
         &format!("was started without one of libfaketime's settings; {KEEP_SETTINGS}")
     } else {
         return None;
     };
     Some(format!("`{}` (pid {pid}) {reason}", program.display()))
+}
+
+/// Returns a thread of process `pid` that has not exited. Once the main thread has, /proc shows the process only under another one's id.
+fn live_thread(pid: u32) -> u32 {
+    let tasks = crate::procfs::process(pid).and_then(|process| process.tasks().ok());
+    let mut tasks = tasks.into_iter().flatten().flatten();
+    let live = tasks.find(|task| task.stat().is_ok_and(|it| !matches!(it.state, 'Z' | 'X')));
+    live.map_or(pid, |task| task.tid.cast_unsigned())
+}
+
+/// Returns whether process `pid` may have used all its file descriptors at some time. The kernel's table of them never shrinks.
+fn may_have_lacked_descriptors(pid: u32) -> bool {
+    let sizes = crate::procfs::process(pid).and_then(|it| it.status().ok().zip(it.limits().ok()));
+    sizes.is_some_and(|(status, limits)| {
+        matches!(limits.max_open_files.soft_limit, LimitValue::Value(limit) if u64::from(status.fdsize) >= limit)
+    })
 }
 
 /// Returns one of the library's [`SETTINGS`] that is missing from `environ`, the environment in which a process was started.
@@ -142,6 +164,7 @@ mod tests {
     #[test]
     fn process_without_the_library_or_with_a_wall_clock_deadline_is_unaffected() {
         let own = std::process::id();
+        let unaffected = |pid, library: &Path, disk| unaffected(pid, library, Path::new("/run/offset"), disk);
         let reason = unaffected(own, Path::new("/run/libfaketime.so"), None).unwrap();
         assert!(reason.contains("has not loaded libfaketime"), "{reason}");
         assert_eq!(unaffected(own, &std::env::current_exe().unwrap(), None), None);

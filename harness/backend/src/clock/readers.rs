@@ -7,8 +7,11 @@ use std::{
     collections::BTreeSet,
     fs,
     io::{self, ErrorKind, Read as _, Write as _},
-    os::unix::fs::FileExt as _,
-    path::Path,
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{FileExt as _, MetadataExt as _},
+    },
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::OnceLock,
 };
@@ -18,7 +21,7 @@ use procfs::{
     process::{MMPermissions, MMapPath, Process},
 };
 
-use super::library::SETTINGS;
+use super::library::{FILE_VARIABLE, SETTINGS};
 use crate::procfs::sockets_of;
 
 /// The digits between an offset's milliseconds and its version.
@@ -81,25 +84,43 @@ pub(super) fn has_lost_offset_file(pid: u32, library: &Path) -> bool {
     bytes.windows(default.len()).filter(|it| *it == default).count() > 1
 }
 
+/// Returns whether process `pid` reads something other than the offset `file`, such as a copy in its chroot. A bind mount of the file
+/// is a copy too, because each new version replaces the file.
+pub(super) fn reads_another_file(pid: u32, library: &Path, file: &Path) -> bool {
+    let identity = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    let seen = PathBuf::from(format!("/proc/{pid}/root{}", file.display()));
+    // A new version may replace the file between any two of these looks, but hardly again and again.
+    let differs = || identity(&seen).is_some_and(|it| Some(it) != identity(file));
+    if (0..4).all(|_| differs()) {
+        return true;
+    }
+    // The library keeps the path too. It clears the first byte for a moment before each read.
+    let path = [file.as_os_str().as_bytes().get(1..).unwrap_or_default(), b"\0"].concat();
+    let bytes = static_data(pid, library).unwrap_or_default().concat();
+    let contains = |text: &[u8]| bytes.windows(text.len()).any(|it| it == text);
+    contains(MARK.as_bytes()) && !contains(&path)
+}
+
 /// Returns whether `library` in process `pid` caches the offset or shifts the monotonic clock, as it does without its [`SETTINGS`].
 /// Unlike the environment of the process, this shows even after the process has overwritten that with its title.
-pub(super) fn has_default_settings(pid: u32, library: &Path) -> bool {
+pub(super) fn has_default_settings(pid: u32, library: &Path, offset_file: &Path) -> bool {
     static FLAGS: OnceLock<Vec<usize>> = OnceLock::new();
     // The library reads its settings before its offset file.
     if !matches!(version_read(pid, library), Ok(Some(_))) {
         return false;
     }
-    let flags = FLAGS.get_or_init(|| flags_that_settings_clear(library).unwrap_or_default());
+    let flags = FLAGS.get_or_init(|| flags_that_settings_clear(library, offset_file).unwrap_or_default());
     initialised_words(pid, library).is_ok_and(|words| flags.iter().any(|at| words.get(*at) == Some(&1)))
 }
 
 /// Returns the indices of the [`initialised_words`] that the [`SETTINGS`] change from 1 to 0. The library has no symbols for them, so
 /// this compares a process that has the settings with one that does not.
-fn flags_that_settings_clear(library: &Path) -> io::Result<Vec<usize>> {
+fn flags_that_settings_clear(library: &Path, offset_file: &Path) -> io::Result<Vec<usize>> {
     let words_with = |settings: &[(&str, &str)]| {
         let mut cat = Command::new("/bin/cat");
         cat.env_clear()
             .env("LD_PRELOAD", library)
+            .env(FILE_VARIABLE, offset_file)
             .envs(settings.iter().copied());
         let mut cat = cat.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let (mut input, mut output) = cat.stdin.take().zip(cat.stdout.take()).ok_or(ErrorKind::BrokenPipe)?;

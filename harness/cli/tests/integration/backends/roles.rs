@@ -36,6 +36,19 @@ pub(crate) fn run(role: &str) -> ExitCode {
             unsafe { signal(Signal::SIGTERM, SigHandler::SigIgn) }.unwrap();
             relay(clients, nodes);
         }
+        ["headless"] => {
+            std::thread::spawn(|| {
+                while std::fs::read_link("/proc/self/exe").is_ok() {
+                    std::thread::yield_now();
+                }
+                std::fs::write("headless", "").unwrap();
+                loop {
+                    std::thread::park();
+                }
+            });
+            // SAFETY: this ends only the main thread, and the other thread borrows nothing from it.
+            unsafe { nix::libc::syscall(nix::libc::SYS_exit, 0) };
+        }
         ["agent", control, peer] => super::agent::run(control, peer),
         ["keeper", address, _] => super::client_hosts::keep_connections(address),
         ["observe", behaviour, peer] => print_line(&super::agent::observe(behaviour, peer)),

@@ -313,11 +313,40 @@ pub(super) fn server_that_clears_its_environment_after_a_jump_is_inconclusive() 
             "unset FAKETIME_NO_CACHE",
             "without libfaketime's setting FAKETIME_NO_CACHE=1",
         ),
+        (
+            "eval 'cp $FAKETIME_TIMESTAMP_FILE copy; FAKETIME_TIMESTAMP_FILE=$PWD/copy'",
+            "reads a copy of the file",
+        ),
+        ("ulimit -n 64", "has come close to its limit of open files"),
     ] {
         let script = format!(r#"[ ! -e started ] || {change}; : >started; exec "$0""#);
         let scenario = scenario("clock", steps.clone()).system(json!({ "command": ["sh", "-c", script, program()] }));
         scenario.expect(5, &[expected]);
     }
+}
+
+pub(super) fn other_variables_of_libfaketime_do_not_override_the_offset() {
+    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
+    let env = json!({ "FAKETIME": "+0d", "FAKETIME_ONLY_CMDS": "another" });
+    let log = scenario("clock", steps)
+        .system(json!({ "env": env }))
+        .expect(0, &[])
+        .log("n1");
+    let offsets_ms = log
+        .lines()
+        .filter_map(|line| line.strip_prefix("clock ")?.parse::<i64>().ok());
+    assert!(
+        offsets_ms.clone().max().unwrap() - offsets_ms.min().unwrap() > 3_599_000,
+        "{log}"
+    );
+}
+
+pub(super) fn process_without_its_main_thread_is_inspected_too() {
+    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
+    let helper = format!(r#"LD_PRELOAD= {}=headless "$0""#, super::roles::ROLE);
+    let script = format!(r#"{helper} & until [ -e headless ]; do sleep 0.01; done; exec "$0""#);
+    let scenario = scenario("clock", steps).system(json!({ "command": ["sh", "-c", script, program()] }));
+    scenario.expect(5, &["has not loaded libfaketime"]);
 }
 
 pub(super) fn lost_clock_setting_is_noticed_behind_a_process_title() {
