@@ -338,6 +338,24 @@ fn harness_problems_never_fail_the_system() {
 }
 
 #[test]
+fn exit_of_a_node_is_inconclusive_if_a_fault_was_distorted() {
+    let exit_with = |kind| {
+        let analysis = edited(&script(), |events| {
+            let process = events.iter_mut().find_map(|event| match event {
+                Event::Process(process) => Some(process),
+                _ => None,
+            });
+            let (how, process) = ("signal 6".to_owned(), process.unwrap());
+            process.change = firedrill_core::history::ProcessChange::Ended { how, asked_for: false };
+            process.at = Nanos::from_millis(8000);
+            events.push(harness(kind));
+        });
+        analysis.exit().code()
+    };
+    assert_eq!([HarnessKind::Note, HarnessKind::Distorted].map(exit_with), [7, 5]);
+}
+
+#[test]
 fn saturated_host_is_named_when_a_run_fails() {
     let run = |budget: &str, saturated_ms: f64| {
         let script = with_plan(script(), "/expect/recovery", json!([budget]));

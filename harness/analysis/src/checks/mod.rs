@@ -53,5 +53,6 @@ pub use durability::{
 pub use registry::{Registered, all, checker_named, registered_names};
 pub use review::Review;
 pub use runner::{Checks, Violated, evaluate};
+pub(crate) use validity::node_exit::NodeExit;
 
 pub use crate::register_checker;

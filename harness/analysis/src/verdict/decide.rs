@@ -25,7 +25,7 @@ use super::{
     validity::{self, driver_failure},
 };
 use crate::{
-    checks::{self, Checks, Finding, Policy, Verdict},
+    checks::{self, Checker as _, Checks, Finding, Policy, Verdict},
     metrics::{LoadSummary, Measurement, Metrics, admin::operations, recovery::SystemRecovery},
     window::{History, SystemView},
 };
@@ -180,7 +180,12 @@ fn doubt_finding(
             .or(overloaded)
             .filter(|_| policy.depends_on_speed);
         let unexplained = || validity::unexplained_outage(history, recovery).filter(|_| policy.attributes_outages);
-        if let Some(problem) = driver_failure(history).or(too_slow).or_else(unexplained) {
+        // For example, a server may exit because a botched clock fault has moved its monotonic clock.
+        let distortion = history.harness.iter().find(|it| it.kind == HarnessKind::Distorted);
+        let distortion = distortion
+            .filter(|_| finding.name == checks::NodeExit.name())
+            .map(|it| it.text.clone());
+        if let Some(problem) = driver_failure(history).or(too_slow).or(distortion).or_else(unexplained) {
             let counterexample = finding.counterexample.take().unwrap_or_default();
             (finding.verdict, finding.reason) = (Verdict::Unknown, Some(format!("{counterexample}; but {problem}")));
         }
