@@ -30,6 +30,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const STEP: Duration = Duration::from_millis(25);
 /// The kernel counts idle time in ticks of 10 ms, so a shorter time without any may be chance.
 const SATURATED_MIN: Duration = Duration::from_millis(50);
+/// The most sets of processors whose saturation is followed.
+const AFFINITIES_MAX: usize = 1024;
 /// A thread is busy if it is runnable, and still is at each of this many further looks.
 const LOOKS: usize = 3;
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
@@ -127,12 +129,12 @@ impl Saturations {
         }
     }
 
-    /// Returns the longest saturated time of any set since the previous call, and follows `sets` from now on.
+    /// Returns the longest saturated time of any set since the previous call, and also follows `sets` from now on. A set is
+    /// never dropped, because short-lived threads may be pinned to it between two samples.
     fn next_interval(&mut self, sets: &[CpuSet]) -> Duration {
         let longest = self.0.iter_mut().map(|it| std::mem::take(&mut it.1.total)).max();
-        self.0.retain(|(set, _)| sets.contains(set));
         for set in sets {
-            if !self.0.iter().any(|(known, _)| known == set) {
+            if self.0.len() < AFFINITIES_MAX && !self.0.iter().any(|(known, _)| known == set) {
                 self.0.push((*set, Saturation::default()));
             }
         }
@@ -475,6 +477,8 @@ mod tests {
         let saturated_ms = |sets: &[CpuSet]| {
             let mut saturation = Saturations::default();
             saturation.next_interval(sets);
+            // No pinned thread is alive at this sample.
+            saturation.next_interval(&sets[..1]);
             for ms in (0..=100).step_by(25) {
                 saturation.add(Nanos::from_millis(ms), &[Duration::from_millis(ms), Duration::ZERO]);
             }

@@ -56,13 +56,17 @@ fn lasting_delay_ms(sample: &HostSample) -> Option<f64> {
     (is_busy && pressure >= PRESSURE_MIN).then(|| sample.run_queue_ms.unwrap_or(pressure * length_ms(sample)))
 }
 
+/// Returns the processor time of other programs, if that is enough for a burst and the processors were saturated.
+fn others_in_burst_ms(sample: &HostSample) -> Option<f64> {
+    let others_ms = sample.other_processors? * length_ms(sample);
+    let least_ms = BURST_OTHERS_MS_MIN * f64::from(sample.processors.min(2));
+    (sample.saturated_ms > 0.0 && others_ms >= least_ms).then_some(others_ms)
+}
+
 /// Returns the delay if other programs ran while no processor was idle. For example, taking all processors for 120 ms is only a
 /// quarter of an interval of 500 ms.
 fn burst_delay_ms(sample: &HostSample) -> Option<f64> {
-    let others_ms = sample.other_processors? * length_ms(sample);
-    if sample.saturated_ms <= 0.0 || others_ms < BURST_OTHERS_MS_MIN * f64::from(sample.processors.min(2)) {
-        return None;
-    }
+    let others_ms = others_in_burst_ms(sample)?;
     let burst_ms = length_ms(sample).min(sample.saturated_ms * BURST_PER_SATURATED_MAX);
     // Waiting beyond the processor time of the other programs is due to the run's own load.
     let most_ms = burst_ms.min(others_ms);
@@ -133,7 +137,18 @@ pub(crate) fn saturated_share(history: &History) -> Option<f64> {
 
 /// Adds `next` to `samples`. The current phase began at `phase_start`.
 pub(super) fn add_sample(samples: &mut Vec<HostSample>, next: &HostSample, phase_start: Nanos) {
-    let is_calm = |it: &HostSample| cpu_delay_ms(it).or(steal(it)).or(slow_disk_ms(it)).is_none();
+    // The kernel reports a wait when it ends, so the wait may belong to a burst in the intervals just before.
+    let mut wait_ms = next.run_queue_ms.unwrap_or_default();
+    for earlier in samples.iter_mut().rev() {
+        if wait_ms <= 0.0 || others_in_burst_ms(earlier).is_none() {
+            break;
+        }
+        if cpu_delay_ms(earlier).is_none() {
+            earlier.run_queue_ms = Some(wait_ms.min(earlier.saturated_ms * BURST_PER_SATURATED_MAX));
+        }
+        wait_ms -= length_ms(earlier);
+    }
+    let is_calm = |it: &HostSample| delay_ms(it, slow_disk_ms(it)).or(others_in_burst_ms(it)).is_none();
     match samples.last_mut() {
         Some(last) if last.at == next.from && last.from >= phase_start && is_calm(last) && is_calm(next) => {
             *last = HostSample {
@@ -211,6 +226,36 @@ mod tests {
             })
         };
         assert_eq!([0.1, 0.3].map(delay_ms), [None, Some(140.0)]);
+    }
+
+    #[test]
+    fn wait_that_ends_in_a_later_interval_counts_for_its_burst() {
+        // Each interval has the other programs' processors, the saturated time and the longest wait.
+        let delays_ms = |intervals: &[(f64, f64, f64)]| {
+            let mut samples = Vec::new();
+            for (n, (others, saturated_ms, wait_ms)) in (0..).zip(intervals) {
+                let next = HostSample {
+                    from: Nanos::from_millis(n * 500),
+                    at: Nanos::from_millis(n * 500 + 500),
+                    processors: 2,
+                    other_processors: Some(*others),
+                    cpu_pressure: Some(0.1),
+                    saturated_ms: *saturated_ms,
+                    run_queue_ms: Some(*wait_ms),
+                    run_queue_total_ms: Some(*wait_ms),
+                    ..HostSample::default()
+                };
+                add_sample(&mut samples, &next, Nanos(0));
+            }
+            Vec::from_iter(samples.iter().filter_map(cpu_delay_ms))
+        };
+        let (calm, burst) = ((0.0, 0.0, 1.0), (0.25, 127.0, 1.0));
+        assert_eq!(delays_ms(&[calm, burst, (0.0, 32.0, 163.0)]), [125.0]);
+        assert_eq!(
+            delays_ms(&[burst, (1.0, 500.0, 1.0), (0.0, 32.0, 663.0)]),
+            [125.0, 500.0]
+        );
+        assert!(delays_ms(&[burst, calm, (0.0, 32.0, 163.0)]).is_empty());
     }
 
     #[test]
