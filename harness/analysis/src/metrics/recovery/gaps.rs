@@ -271,6 +271,8 @@ impl<'a> Traffic<'a> {
 
     /// Measures the gap in which a `later_fault` began, up to its real end, if an operation on the same shard had already failed or
     /// been held up in it. Either fault may be responsible for its rest. A probe can be too sparse to show that, so `all` count.
+    ///
+    /// Answers that were in flight can still arrive after that fault has begun, so the gap may also open with one of them.
     fn gap_across(
         &self,
         later_fault: Nanos,
@@ -283,16 +285,27 @@ impl<'a> Traffic<'a> {
         let opening = opening.filter(|it| it.at >= episode.watched_from.minus(self.spacing));
         let begin = opening.unwrap_or(GapEdge::limit(episode.watched_from.max(self.samples.first()?.intended)));
         let shard = self.samples[begin.operation.unwrap_or(0)].shard;
-        let later = &all[all.partition_point(|it| it.intended < begin.at)..];
-        let mut during = later.iter().take_while(|it| it.intended < later_fault);
+        let scheduled = |edge: &GapEdge| edge.at.minus(edge.latency);
+        let last = GapEdge::limit(self.samples.last()?.intended.plus(self.spacing));
+        let ends = after.iter().map(|it| self.success(*it)).chain([last]);
+        let gaps = ends.scan(begin, |previous, end| Some((std::mem::replace(previous, end), end)));
+        let gaps = Vec::from_iter(gaps.take_while(|(begin, _)| scheduled(begin) < later_fault));
         let was_held = |it: &Sample<'_>| match baseline {
             Some(baseline) => baseline.is_held(it) && baseline.unusual_from(it) < later_fault,
             // No latency is known to be normal for a class that had no operations in the steady phase.
             None => !it.ok || it.done > later_fault,
         };
-        let is_open = during.any(|it| it.shard == shard && was_held(it));
-        let last = GapEdge::limit(self.samples.last()?.intended.plus(self.spacing));
-        is_open.then(|| self.measure(begin, after.first().map_or(last, |it| self.success(*it))))
+        let earliest = gaps.iter().map(|(begin, _)| scheduled(begin)).min()?;
+        let [from, to] = [earliest, later_fault].map(|at| all.partition_point(|it| it.intended < at));
+        let held = all[from..to].iter().filter(|it| it.shard == shard && was_held(it));
+        // The latest held operation, and the latest one that failed, decide for every gap.
+        let witnesses = [held.clone().next_back(), held.clone().rfind(|it| !it.ok)];
+        let is_open = |begin: &GapEdge| {
+            let is_unserved = |it: &&Sample<'_>| !it.ok || it.done > begin.at;
+            let mut unserved = witnesses.into_iter().flatten().filter(is_unserved);
+            unserved.any(|it| it.intended >= scheduled(begin))
+        };
+        self.longest_of(&Vec::from_iter(gaps.into_iter().filter(|(begin, _)| is_open(begin))))
     }
 
     /// Returns the longest gap in an interval. The service may have worked for one spacing at each end of it, and during

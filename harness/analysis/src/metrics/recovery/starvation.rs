@@ -186,6 +186,9 @@ pub(crate) struct Starvation<'a> {
     pub(crate) is_interruption: bool,
     /// Whether a success ended it.
     pub(crate) is_over: bool,
+    /// The first operation and the onset of the earliest starvation on its shard that ended with it. A sparse series meets an
+    /// outage late, so its own start does not show which fault the outage began with.
+    part_of: Option<(&'a Sample<'a>, Nanos)>,
 }
 
 impl Starvation<'_> {
@@ -202,14 +205,31 @@ impl Starvation<'_> {
 
     /// Returns whether it began and ended with a fault that overlaps the episode's.
     pub(crate) fn is_caused_by_later(&self, episode: &Episode) -> bool {
-        // Operations in flight when a later fault starts were scheduled before it.
-        let onset = self.from.plus(self.before).plus(self.sooner.min(BLIP_MAX));
-        episode.caused_by_later(onset, self.to)
+        let mut onsets = self.part_of.map(|it| it.1).into_iter().chain([self.onset()]);
+        onsets.any(|onset| episode.caused_by_later(onset, self.to))
+    }
+
+    /// Operations in flight when a later fault starts were scheduled before it.
+    fn onset(&self) -> Nanos {
+        self.from.plus(self.before).plus(self.sooner.min(BLIP_MAX))
     }
 
     /// Returns the time from `origin` to its end.
     pub(crate) fn end_since(&self, origin: Nanos) -> Measurement {
         Measurement::interval(millis(self.to.since(origin)), millis(self.sooner), millis(self.later))
+    }
+}
+
+/// Sets [`Starvation::part_of`]. The `starvations` must be sorted by start.
+fn link_to_earliest(starvations: &mut [Starvation<'_>]) {
+    let mut earliest = BTreeMap::new();
+    for it in starvations {
+        let shard: &str = it.first.shard;
+        let ends = (shard, it.to.minus(BLIP_MAX).max(it.from).min(it.to))..=(shard, it.to.plus(BLIP_MAX));
+        it.part_of = earliest.range(ends).map(|(_, it)| *it).min_by_key(|(_, onset)| *onset);
+        if it.part_of.is_none() {
+            earliest.insert((shard, it.to), (it.first, it.onset()));
+        }
     }
 }
 
@@ -287,6 +307,7 @@ impl<'a> SeriesFindings<'a> {
             one.starvations(one.runs(&held.of, &held, &mut held_runs), &held, &mut found.starvations);
         }
         found.starvations.sort_by_key(|it| it.from);
+        link_to_earliest(&mut found.starvations);
         let latest_end = found.starvations.iter().scan(Nanos(0), |latest, it| {
             *latest = it.to.max(*latest);
             Some(*latest)
@@ -311,7 +332,10 @@ impl<'a> SeriesFindings<'a> {
         let over = self.latest_end.partition_point(|end| *end <= episode.watched_from);
         let begun = self.starvations[over..].iter();
         begun.take_while(|it| it.from < episode.horizon).filter(move |it| {
-            let began_earlier = |baseline: Baseline| !episode.caused_by_later(baseline.unusual_from(it.first), it.to);
+            let began_earlier = |baseline: Baseline| {
+                let mut firsts = it.part_of.map(|it| it.0).into_iter().chain([it.first]);
+                firsts.all(|first| !episode.caused_by_later(baseline.unusual_from(first), it.to))
+            };
             it.to > episode.watched_from
                 && (is_watched(episode, it.first) || it.is_caused_by(episode))
                 && (!it.is_caused_by_later(episode) || baseline.is_some_and(began_earlier))
@@ -617,6 +641,7 @@ impl<'a> OneSeries<'a, '_> {
             later: lag,
             is_interruption: matches!(self.key, Key::Shard(_)),
             is_over: next.is_some(),
+            part_of: None,
         }
     }
 }

@@ -554,6 +554,46 @@ fn outage_that_begins_just_before_a_later_fault_raises_the_upper_limit_of_worst_
     }
 }
 
+/// Answers take 300 ms. Requests are refused from 200 ms before a harmless second fault, so the last answer arrives after its start.
+#[test]
+fn answers_in_flight_do_not_hand_a_gap_over_to_a_later_fault() {
+    for (first_ends, has_probe) in [(11_000, true), (11_000, false), (6000, true)] {
+        let mut events = run(&[(5000, first_ends), (6500, 9500)], &[(6300, 9500)]);
+        events.retain(|event| has_probe || !matches!(event, Event::Op(op) if op.probe));
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && op.outcome == Outcome::Ok
+            {
+                op.done = op.intended.plus(Duration::from_millis(300));
+            }
+        }
+        let gap = row(&analyse_with_limit(events, "1s"), "1-kill", "send", "all").worst_gap_ms;
+        assert!(gap.high() >= Some(3150.0), "until {first_ends}, {has_probe}: {gap:?}");
+    }
+}
+
+/// The server holds all requests during the second fault. One user sends nothing until 2.3 s into that fault.
+#[test]
+fn user_who_meets_a_later_faults_outage_late_does_not_count_for_the_first_fault() {
+    let mut events = run(&[(5000, 11_000), (6500, 9500)], &[]);
+    for event in &mut events {
+        if let Event::Op(op) = event
+            && op.class == Class::Send
+            && (at(6700)..at(9500)).contains(&op.intended)
+        {
+            op.done = at(9501);
+            if !op.probe && op.intended >= at(8800) {
+                op.session = 9990;
+            }
+        }
+    }
+    let rows = analyse(events);
+    let row = row(&rows, "1-kill", "send", "all");
+    for time in [row.worst_gap_ms, row.time_to_first_success_ms] {
+        assert!(time.high() < Some(500.0), "{time:?}");
+    }
+}
+
 /// The first logins are scheduled at the first fault, and all succeed 2 s after a harmless second fault.
 #[test]
 fn class_without_a_baseline_shares_its_gap_with_the_next_fault() {
