@@ -221,14 +221,19 @@ impl Starvation<'_> {
 }
 
 /// Sets [`Starvation::part_of`]. The `starvations` must be sorted by start.
-fn link_to_earliest(starvations: &mut [Starvation<'_>]) {
+fn link_to_earliest<'a>(starvations: &mut [Starvation<'a>], baseline: &Baseline) {
     let mut earliest = BTreeMap::new();
     for it in starvations {
         let shard: &str = it.first.shard;
         let ends = (shard, it.to.minus(BLIP_MAX).max(it.from).min(it.to))..=(shard, it.to.plus(BLIP_MAX));
-        it.part_of = earliest.range(ends).map(|(_, it)| *it).min_by_key(|(_, onset)| *onset);
+        // An error shows at once, so it can be evidence against an earlier fault when an older wait is not yet.
+        let showed_earlier = |(first, onset): &(&'a Sample<'a>, Nanos)| {
+            *onset <= it.onset() && baseline.unusual_from(first) <= baseline.unusual_from(it.first)
+        };
+        let candidates = earliest.range(ends).map(|(_, it)| *it);
+        it.part_of = candidates.filter(showed_earlier).min_by_key(|(_, onset)| *onset);
         if it.part_of.is_none() {
-            earliest.insert((shard, it.to), (it.first, it.onset()));
+            earliest.entry((shard, it.to)).or_insert((it.first, it.onset()));
         }
     }
 }
@@ -307,7 +312,7 @@ impl<'a> SeriesFindings<'a> {
             one.starvations(one.runs(&held.of, &held, &mut held_runs), &held, &mut found.starvations);
         }
         found.starvations.sort_by_key(|it| it.from);
-        link_to_earliest(&mut found.starvations);
+        link_to_earliest(&mut found.starvations, baseline);
         let latest_end = found.starvations.iter().scan(Nanos(0), |latest, it| {
             *latest = it.to.max(*latest);
             Some(*latest)
@@ -830,5 +835,27 @@ mod tests {
         let samples = traffic(200, |ms, sample| sample.ok = ms < 2000 || ms % 2000 < 1000);
         let (_, high, _) = found(&samples);
         assert!(high < 1100.0, "{high}");
+    }
+
+    #[test]
+    fn starvation_is_no_part_of_one_that_showed_later() {
+        let is_linked = |second: Sample<'_>| {
+            let firsts = [sample(1000, 3000, true), second];
+            let mut starvations = firsts.each_ref().map(|first| Starvation {
+                first,
+                from: first.intended,
+                to: at(4000),
+                before: Duration::ZERO,
+                sooner: Duration::ZERO,
+                later: Duration::ZERO,
+                is_interruption: true,
+                is_over: true,
+                part_of: None,
+            });
+            link_to_earliest(&mut starvations, &BASELINE);
+            starvations[1].part_of.is_some()
+        };
+        let (wait, error) = (sample(1005, 2995, true), sample(1005, 1, false));
+        assert_eq!([wait, error].map(is_linked), [true, false]);
     }
 }
