@@ -38,8 +38,13 @@ def etcd_pods():
 @case
 def leader_kill(cluster):
     cluster.install()
-    run = cluster.run("chat/fault/leader-kill")
+    # The cluster's own programs disturb the steady phase on a small host, so the normal latency of a delivery is stated and not
+    # derived. A budget on `drained` always needs a derived limit, so this case checks the measured time itself.
+    limit = ('"send.p99 < 1s"', '"send.p99 < 1s", "deliver.p99 < 250ms"')
+    run = cluster.run("chat/fault/leader-kill", limit, ("deliver.drained < 3s", "deliver.time_to_recover < 3s"))
     result = run.ends(0, "sent SIGKILL")
+    [deliver] = [row for row in result["recovery"] if (row["fault"], row["class"], row["group"]) == ("run", "deliver", "all")]
+    assert deliver["intervals_ms"]["drained_after_heal_ms"][1] < 3000, deliver
     [restart] = result["pod_restarts"]
     assert restart["held_ms"] > 3500 and restart["scheduling_and_start_ms"] > 0, restart
     log = (run.directory / f"logs/main/{restart['node']}.log").read_text()
