@@ -42,6 +42,7 @@ valkey_leader_kill() {
   return 1
 }
 
+# install_tools [SYSTEM]...: installs the tools, and the servers of these systems or else of all.
 install_tools() {
   docker info >/dev/null || { echo "CI needs a running Docker engine and docker-compose"; return 1; }
   local missing=() sudo=() pair
@@ -66,7 +67,7 @@ install_tools() {
     micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/jaeger" --channel conda-forge jaeger-all-in-one=1.31.0
   [ -x "$CARGO_TARGET_DIR/linters/bin/mdbook" ] ||
     micromamba create --quiet --yes --prefix "$CARGO_TARGET_DIR/linters" --channel conda-forge actionlint shellcheck lychee kubernetes-helm mdbook=0.5
-  release/firedrill-install "$servers"
+  release/firedrill-install "$servers" "$@"
   [ -x "$python" ] || python3 -m venv "$CARGO_TARGET_DIR/venv"
   "$python" -m pip install --quiet --disable-pip-version-check --requirement docker/telemetry/requirements.txt './python[test]'
   docker/base-image.sh
