@@ -21,6 +21,12 @@ ETCD_KILL = "kubernetes/etcd-pods-leader-kill"
 ETCD_STEP = "{ at: 1s, kill: leader, heal_after: 100ms }"
 NO_GENERATORS = ("  generators: 2\n", "")
 NO_BUDGET = ('["put.worst_gap < 5s"]', "[]")
+# The cluster's own programs disturb the steady phase on a small host, so the normal latency of a delivery is stated and not
+# derived. A budget on `drained` always needs a derived limit, so the case `leader-kill` checks the measured time itself.
+STATED_LATENCY = [
+    ('"send.p99 < 1s"', '"send.p99 < 1s", "deliver.p99 < 250ms"'),
+    ("deliver.drained < 3s", "deliver.time_to_recover < 3s"),
+]
 
 
 def case(function):
@@ -38,10 +44,7 @@ def etcd_pods():
 @case
 def leader_kill(cluster):
     cluster.install()
-    # The cluster's own programs disturb the steady phase on a small host, so the normal latency of a delivery is stated and not
-    # derived. A budget on `drained` always needs a derived limit, so this case checks the measured time itself.
-    limit = ('"send.p99 < 1s"', '"send.p99 < 1s", "deliver.p99 < 250ms"')
-    run = cluster.run("chat/fault/leader-kill", limit, ("deliver.drained < 3s", "deliver.time_to_recover < 3s"))
+    run = cluster.run("chat/fault/leader-kill", *STATED_LATENCY)
     result = run.ends(0, "sent SIGKILL")
     [deliver] = [row for row in result["recovery"] if (row["fault"], row["class"], row["group"]) == ("run", "deliver", "all")]
     assert deliver["intervals_ms"]["drained_after_heal_ms"][1] < 3000, deliver
@@ -52,10 +55,10 @@ def leader_kill(cluster):
     sh(cluster.firedrill, "check", run.directory)
 
 
-def batch_on_pods(cluster, *options):
+def batch_on_pods(cluster, *options, edits=()):
     spec = cluster.out / "pod.yaml"
     spec.write_text("containers: [{ name: runner, image: firedrill:local }]")
-    return cluster.run("chat/fault/leader-kill", options=["--pods", "2", "--pod-spec", spec, *options])
+    return cluster.run("chat/fault/leader-kill", *edits, options=["--pods", "2", "--pod-spec", spec, *options])
 
 
 def batch_is_gone():
@@ -77,7 +80,7 @@ def batch(cluster):
 
 @case
 def killed_batch(cluster):
-    run = batch_on_pods(cluster, "--repeat", "50").prints("(1 of 50 runs")
+    run = batch_on_pods(cluster, "--repeat", "50", edits=STATED_LATENCY).prints("(1 of 50 runs")
     assert "exit 0" in run.log.read_text(), run.log.read_text()
     run.process.kill()
     until("the Job's deadline", batch_is_gone, 120)
