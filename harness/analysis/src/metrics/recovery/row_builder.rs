@@ -265,7 +265,12 @@ impl RowBuilder<'_> {
             .during(episode, self.baseline.filter(|_| blame == Blame::System));
         // Operations in flight when the next fault starts were scheduled before it.
         during.filter(move |it| {
-            let is_superseded = |baseline| episode.superseded(blame.onset(baseline, it.first));
+            let first = if blame == Blame::System {
+                it.first_held
+            } else {
+                it.first
+            };
+            let is_superseded = |baseline| episode.superseded(blame.onset(baseline, first));
             it.is_interruption && it.is_caused_by(episode) && !self.baseline.is_some_and(is_superseded)
         })
     }

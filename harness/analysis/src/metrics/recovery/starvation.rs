@@ -176,6 +176,8 @@ impl Shards {
 pub(crate) struct Starvation<'a> {
     /// The first operation that it held up.
     pub(crate) first: &'a Sample<'a>,
+    /// The same, or an earlier one that was held up while the answers to still earlier operations were arriving.
+    pub(crate) first_held: &'a Sample<'a>,
     pub(crate) from: Nanos,
     pub(crate) to: Nanos,
     /// How much earlier it may have begun, and how much earlier or later it may have ended.
@@ -186,9 +188,11 @@ pub(crate) struct Starvation<'a> {
     pub(crate) is_interruption: bool,
     /// Whether a success ended it.
     pub(crate) is_over: bool,
-    /// The first operation and the onset of the earliest starvation on its shard that ended with it. A sparse series meets an
-    /// outage late, so its own start does not show which fault the outage began with.
-    part_of: Option<(&'a Sample<'a>, Nanos)>,
+    /// Whether its series has all operations of the shard.
+    is_shard_wide: bool,
+    /// The start of the earliest starvation on its shard that ended with it, or of the [`Standstill`] that it met. A sparse series
+    /// meets an outage late, so its own start does not show which fault the outage began with.
+    part_of: Option<Origin<'a>>,
 }
 
 impl Starvation<'_> {
@@ -205,7 +209,7 @@ impl Starvation<'_> {
 
     /// Returns whether it began and ended with a fault that overlaps the episode's.
     pub(crate) fn is_caused_by_later(&self, episode: &Episode) -> bool {
-        let mut onsets = self.part_of.map(|it| it.1).into_iter().chain([self.onset()]);
+        let mut onsets = self.part_of.map(|it| it.onset).into_iter().chain([self.onset()]);
         onsets.any(|onset| episode.caused_by_later(onset, self.to))
     }
 
@@ -220,20 +224,60 @@ impl Starvation<'_> {
     }
 }
 
+/// The start of an outage.
+#[derive(Clone, Copy, Debug)]
+struct Origin<'a> {
+    first_held: &'a Sample<'a>,
+    onset: Nanos,
+}
+
+/// A time in which a whole shard served nothing, and then served the operations that had queued up.
+struct Standstill<'a> {
+    origin: Origin<'a>,
+    to: Nanos,
+    /// The end of the latest starvation in that queue so far.
+    drained: Nanos,
+}
+
 /// Sets [`Starvation::part_of`]. The `starvations` must be sorted by start.
 fn link_to_earliest<'a>(starvations: &mut [Starvation<'a>], baseline: &Baseline) {
-    let mut earliest = BTreeMap::new();
+    let (mut by_end, mut standstills) = (BTreeMap::new(), BTreeMap::<&str, Standstill<'a>>::new());
     for it in starvations {
         let shard: &str = it.first.shard;
-        let ends = (shard, it.to.minus(BLIP_MAX).max(it.from).min(it.to))..=(shard, it.to.plus(BLIP_MAX));
-        // An error shows at once, so it can be evidence against an earlier fault when an older wait is not yet.
-        let showed_earlier = |(first, onset): &(&'a Sample<'a>, Nanos)| {
-            *onset <= it.onset() && baseline.unusual_from(first) <= baseline.unusual_from(it.first)
+        let own = Origin {
+            first_held: it.first_held,
+            onset: it.onset(),
         };
-        let candidates = earliest.range(ends).map(|(_, it)| *it);
-        it.part_of = candidates.filter(showed_earlier).min_by_key(|(_, onset)| *onset);
+        let mut standstill = standstills.get_mut(shard);
+        let is_queued =
+            |it: &Standstill<'_>, (from, to): (Nanos, Nanos)| from < it.drained && to <= it.drained.plus(BLIP_MAX);
+        let span = (it.from, it.to);
+        if let Some(standstill) = standstill.as_mut().filter(|it| is_queued(it, span)) {
+            standstill.drained = standstill.drained.max(it.to);
+        }
+        let standstill = standstill.filter(|standstill| it.from < standstill.to || is_queued(standstill, span));
+        let ends = (shard, it.to.minus(BLIP_MAX).max(it.from).min(it.to))..=(shard, it.to.plus(BLIP_MAX));
+        let candidates = by_end.range(ends).map(|(_, origin)| *origin);
+        // An error shows at once, so it can be evidence against an earlier fault when an older wait is not yet.
+        let showed_earlier = |origin: &Origin<'a>| {
+            origin.onset <= own.onset
+                && baseline.unusual_from(origin.first_held) <= baseline.unusual_from(own.first_held)
+        };
+        let candidates = candidates.chain(standstill.map(|it| it.origin)).filter(showed_earlier);
+        it.part_of = candidates.min_by_key(|origin| origin.onset);
         if it.part_of.is_none() {
-            earliest.entry((shard, it.to)).or_insert((it.first, it.onset()));
+            by_end.entry((shard, it.to)).or_insert(own);
+        }
+        if it.is_shard_wide {
+            let (origin, to) = (it.part_of.unwrap_or(own), it.to);
+            standstills.insert(
+                shard,
+                Standstill {
+                    origin,
+                    to,
+                    drained: to,
+                },
+            );
         }
     }
 }
@@ -245,6 +289,8 @@ pub(crate) struct SeriesFindings<'a> {
     starvations: Vec<Starvation<'a>>,
     /// The latest end among the starvations up to each one.
     latest_end: Vec<Nanos>,
+    /// The longest time by which a starvation's `first_held` precedes it.
+    lead_max: Duration,
     /// The intervals in which all operations of a series were bad.
     pub(crate) outages: Vec<Outage>,
 }
@@ -318,6 +364,11 @@ impl<'a> SeriesFindings<'a> {
             Some(*latest)
         });
         found.latest_end = latest_end.collect();
+        let leads = found
+            .starvations
+            .iter()
+            .map(|it| it.first.intended.since(it.first_held.intended));
+        found.lead_max = leads.max().unwrap_or_default();
         found
     }
 
@@ -336,12 +387,17 @@ impl<'a> SeriesFindings<'a> {
     ) -> impl Iterator<Item = &Starvation<'a>> {
         let over = self.latest_end.partition_point(|end| *end <= episode.watched_from);
         let begun = self.starvations[over..].iter();
-        begun.take_while(|it| it.from < episode.horizon).filter(move |it| {
+        let bound = episode.horizon.plus(self.lead_max);
+        begun.take_while(move |it| it.from < bound).filter(move |it| {
+            let was_held_in_time = |baseline: Baseline| {
+                it.first_held.intended < it.first.intended && baseline.unusual_from(it.first_held) < episode.horizon
+            };
             let began_earlier = |baseline: Baseline| {
-                let mut firsts = it.part_of.map(|it| it.0).into_iter().chain([it.first]);
+                let mut firsts = it.part_of.map(|it| it.first_held).into_iter().chain([it.first_held]);
                 firsts.all(|first| !episode.caused_by_later(baseline.unusual_from(first), it.to))
             };
             it.to > episode.watched_from
+                && (it.from < episode.horizon || baseline.is_some_and(was_held_in_time))
                 && (is_watched(episode, it.first) || it.is_caused_by(episode))
                 && (!it.is_caused_by_later(episode) || baseline.is_some_and(began_earlier))
         })
@@ -355,7 +411,7 @@ impl<'a> SeriesFindings<'a> {
             let before = it.before.min(from.since(episode.watched_from));
             let is_cut = it.to > episode.horizon && (!it.is_over || episode.superseded(episode.horizon));
             // Operations in flight when the next fault starts were scheduled before it.
-            let is_own = baseline.is_some_and(|baseline| !episode.superseded(baseline.unusual_from(it.first)));
+            let is_own = baseline.is_some_and(|baseline| !episode.superseded(baseline.unusual_from(it.first_held)));
             let (to, later) = match is_cut {
                 true if is_own && episode.superseded(it.to) => {
                     (episode.horizon, it.to.since(episode.horizon) + it.later)
@@ -603,9 +659,21 @@ impl<'a> OneSeries<'a, '_> {
                 };
                 let (early, late) = (most(first), most(last));
                 let direct = self.starvation(first, (first.intended, to), next);
+                // A slow series has a short gap after each success, and searching for each would take quadratic time.
+                let first_held = previous
+                    .filter(|_| to.since(first.intended) > BLIP_MAX)
+                    .and_then(|served| {
+                        let later = &run[run.partition_point(|s| s.intended < served.intended)..];
+                        let earlier = later.iter().take_while(|s| s.intended < first.intended);
+                        let unserved = earlier.filter(|s| !s.ok || s.done > served.done);
+                        unserved.min_by_key(|s| self.baseline.unusual_from(s)).copied()
+                    });
+                let first_held =
+                    first_held.filter(|it| self.baseline.unusual_from(it) < self.baseline.unusual_from(first));
                 // An operation that timed out may have waited long after the service had returned.
                 let is_end_seen = last.ok || waiting.iter().any(|s| s.ok && s.last_error.get().is_none());
                 found.push(Starvation {
+                    first_held: first_held.unwrap_or(first),
                     // The harness may have recorded the previous success late.
                     before: previous.map_or(early, |it| first.intended.since(it.done.minus(it.lag)).min(early)),
                     sooner: match evidence {
@@ -639,6 +707,7 @@ impl<'a> OneSeries<'a, '_> {
         let lag = next.map_or(Duration::ZERO, |it| it.lag);
         Starvation {
             first,
+            first_held: first,
             from,
             to,
             before: Duration::ZERO,
@@ -646,6 +715,7 @@ impl<'a> OneSeries<'a, '_> {
             later: lag,
             is_interruption: matches!(self.key, Key::Shard(_)),
             is_over: next.is_some(),
+            is_shard_wide: matches!(self.key, Key::Shard(_)),
             part_of: None,
         }
     }
@@ -843,6 +913,7 @@ mod tests {
             let firsts = [sample(1000, 3000, true), second];
             let mut starvations = firsts.each_ref().map(|first| Starvation {
                 first,
+                first_held: first,
                 from: first.intended,
                 to: at(4000),
                 before: Duration::ZERO,
@@ -850,6 +921,7 @@ mod tests {
                 later: Duration::ZERO,
                 is_interruption: true,
                 is_over: true,
+                is_shard_wide: false,
                 part_of: None,
             });
             link_to_earliest(&mut starvations, &BASELINE);

@@ -572,6 +572,52 @@ fn answers_in_flight_do_not_hand_a_gap_over_to_a_later_fault() {
     }
 }
 
+/// The same, but only one user's requests are refused.
+#[test]
+fn answers_in_flight_do_not_hand_a_starvation_over_to_a_later_fault() {
+    for first_ends in [11_000, 6000] {
+        let mut events = run(&[(5000, first_ends), (6500, 9500)], &[]);
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && op.class == Class::Send
+            {
+                op.done = op.intended.plus(Duration::from_millis(300));
+                if !op.probe && (op.intended.0 / 1_000_000) % 50 < 10 {
+                    op.session = 9990;
+                    if (at(6220)..at(9200)).contains(&op.intended) {
+                        (op.outcome, op.done) = (Outcome::Failed, op.intended.plus(Duration::from_millis(1)));
+                    }
+                }
+            }
+        }
+        let gap = row(&analyse_with_limit(events, "1s"), "1-kill", "send", "all").worst_gap_ms;
+        assert!(gap.high() >= Some(2950.0), "until {first_ends}: {gap:?}");
+    }
+}
+
+/// The server holds all requests during the second fault, and then serves them in order, or in the order of their retries.
+#[test]
+fn queue_of_a_later_faults_outage_does_not_count_for_the_first_fault() {
+    for is_in_order in [true, false] {
+        let mut events = run(&[(5000, 15_000), (6500, 10_500)], &[]);
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && op.class == Class::Send
+            {
+                let ms = op.intended.0 / 1_000_000;
+                op.session = if op.probe { op.session } else { 9000 + ms / 10 };
+                match (is_in_order, ms) {
+                    (true, 6500..11_500) => op.done = at(10_502 + (ms - 6500) / 5),
+                    (false, 6500..10_500) => op.done = at(10_502 + ms / 10 % 3 * 400),
+                    _ => {}
+                }
+            }
+        }
+        let gap = row(&analyse(events), "1-kill", "send", "all").worst_gap_ms;
+        assert!(gap.high() < Some(300.0), "in order: {is_in_order}: {gap:?}");
+    }
+}
+
 /// The server holds all requests during the second fault. One user sends nothing until 2.3 s into that fault.
 #[test]
 fn user_who_meets_a_later_faults_outage_late_does_not_count_for_the_first_fault() {
