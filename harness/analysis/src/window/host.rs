@@ -143,9 +143,8 @@ pub(super) fn add_sample(samples: &mut Vec<HostSample>, next: &HostSample, phase
         if wait_ms <= 0.0 || others_in_burst_ms(earlier).is_none() {
             break;
         }
-        if cpu_delay_ms(earlier).is_none() {
-            earlier.run_queue_ms = Some(wait_ms.min(earlier.saturated_ms * BURST_PER_SATURATED_MAX));
-        }
+        let late_ms = wait_ms.min(earlier.saturated_ms * BURST_PER_SATURATED_MAX);
+        earlier.run_queue_ms = Some(late_ms.max(earlier.run_queue_ms.unwrap_or_default()));
         wait_ms -= length_ms(earlier);
     }
     let is_calm = |it: &HostSample| delay_ms(it, slow_disk_ms(it)).or(others_in_burst_ms(it)).is_none();
@@ -255,6 +254,8 @@ mod tests {
             delays_ms(&[burst, (1.0, 500.0, 1.0), (0.0, 32.0, 663.0)]),
             [125.0, 500.0]
         );
+        // A shorter wait that ended within the burst's own interval does not hide it.
+        assert_eq!(delays_ms(&[(0.75, 380.0, 59.0), (0.0, 15.0, 344.0)]), [344.0]);
         assert!(delays_ms(&[burst, calm, (0.0, 32.0, 163.0)]).is_empty());
     }
 
