@@ -340,6 +340,6 @@ fn saturation(load: &LoadSummary) -> Option<String> {
     let percent = load.saturated_share.filter(|share| *share >= SATURATED_SHARE_MIN)? * 100.0;
     Some(format!(
         "the host was saturated for {percent:.0} % of the load, so the times include waiting for a processor; \
-         use more or faster processors, or lower the rate"
+         stop any other programs, use more or faster processors, or lower the rate"
     ))
 }
