@@ -73,7 +73,7 @@ impl WallClocks for SimClocks {
         "the simulated clock"
     }
 
-    fn enable(&self, _: &Path) -> Result<(), BackendError> {
+    fn enable(&self, _: &Path, _: &str) -> Result<(), BackendError> {
         Ok(())
     }
 

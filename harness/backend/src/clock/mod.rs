@@ -4,7 +4,9 @@
 //! at once, and a read of the file by the node's server is evidence that it saw the offset. Monotonic clocks are not
 //! affected.
 
+mod bindings;
 mod library;
+mod offsets;
 mod program;
 mod readers;
 
@@ -19,6 +21,7 @@ use std::{
 
 use firedrill_core::base::lock;
 pub use library::{LibraryMissing, library};
+pub(crate) use offsets::remove_offsets_of;
 pub use program::unsupported;
 
 use crate::{BackendError, NodeSpec};
@@ -34,10 +37,11 @@ pub trait WallClocks: Send + Sync {
     fn mechanism(&self) -> &'static str;
 
     /// Gives each node that starts from now on its own clock. `dir` is created and must be private to this backend.
+    /// Files outside `dir` are marked with the id of the `run`, for the sweep.
     ///
     /// # Errors
     /// Fails if a required library is not installed or `dir` is unusable.
-    fn enable(&self, dir: &Path) -> Result<(), BackendError>;
+    fn enable(&self, dir: &Path, run: &str) -> Result<(), BackendError>;
 
     /// Sets the offset that fault `id` adds to the clock of `node`, in milliseconds. It persists across restarts.
     ///
@@ -71,8 +75,8 @@ pub trait WallClocks: Send + Sync {
 /// Wall clocks that libfaketime shifts.
 #[derive(Debug, Default)]
 pub(crate) struct FakeTime {
-    /// Holds the library and the offset files. Unset unless clock faults are enabled.
-    dir: OnceLock<PathBuf>,
+    /// The library and the directory of the offset files. Unset unless clock faults are enabled.
+    files: OnceLock<(PathBuf, offsets::Directory)>,
     nodes: Mutex<BTreeMap<String, NodeClock>>,
 }
 
@@ -114,15 +118,16 @@ impl WallClocks for FakeTime {
         "libfaketime"
     }
 
-    fn enable(&self, dir: &Path) -> Result<(), BackendError> {
+    fn enable(&self, dir: &Path, run: &str) -> Result<(), BackendError> {
         let install = || {
             fs::create_dir_all(dir)?;
             // The kernel reports mapped files by their canonical path.
             let dir = dir.canonicalize()?;
-            library::install(&dir.join(LIBRARY)).map(|()| dir)
+            library::install(&dir.join(LIBRARY))?;
+            Ok((dir.join(LIBRARY), offsets::Directory::new(dir, run)?))
         };
-        let dir = install().map_err(BackendError::os(&format!("install libfaketime in {}", dir.display())))?;
-        self.dir.get_or_init(|| dir);
+        let files = install().map_err(BackendError::os(&format!("install libfaketime in {}", dir.display())))?;
+        self.files.get_or_init(|| files);
         Ok(())
     }
 
@@ -210,8 +215,10 @@ impl FakeTime {
     /// Returns `node` with the environment that gives it its own clock, if clock faults are enabled.
     pub(crate) fn preload(&self, node: &NodeSpec) -> Result<NodeSpec, BackendError> {
         let mut node = node.clone();
-        let Some(dir) = self.dir.get() else { return Ok(node) };
-        let file = dir.join(&node.name).join("offset");
+        let Some((library, offsets)) = self.files.get() else {
+            return Ok(node);
+        };
+        let file = offsets.file_of(&node.name);
         let mut nodes = lock(&self.nodes);
         if !nodes.contains_key(&node.name) {
             let mut clock = NodeClock {
@@ -221,15 +228,16 @@ impl FakeTime {
                 version: 0,
                 offsets: BTreeMap::new(),
             };
-            let written = fs::create_dir_all(dir.join(&node.name)).and_then(|()| clock.write());
-            written.map_err(BackendError::os(&format!("write {}", file.display())))?;
+            clock
+                .write()
+                .map_err(BackendError::os(&format!("write {}", file.display())))?;
             nodes.insert(node.name.clone(), clock);
         }
         let others = node
             .env
             .remove("LD_PRELOAD")
             .or_else(|| std::env::var("LD_PRELOAD").ok());
-        let preload = format!("{} {}", dir.join(LIBRARY).display(), others.unwrap_or_default());
+        let preload = format!("{} {}", library.display(), others.unwrap_or_default());
         let file = file.to_string_lossy();
         let own = [("LD_PRELOAD", preload.trim_end()), (library::FILE_VARIABLE, &*file)];
         let settings = own.into_iter().chain(library::SETTINGS);
@@ -239,7 +247,7 @@ impl FakeTime {
     }
 
     fn library(&self) -> PathBuf {
-        self.dir.get().map(|dir| dir.join(LIBRARY)).unwrap_or_default()
+        self.files.get().map(|(library, _)| library.clone()).unwrap_or_default()
     }
 
     fn with<T>(&self, node: &str, action: impl FnOnce(&mut NodeClock) -> io::Result<T>) -> Result<T, BackendError> {
@@ -260,9 +268,6 @@ impl NodeClock {
         let suffix = readers::suffix(self.version);
         let ms: i64 = self.offsets.values().sum();
         let (sign, ms) = (if ms < 0 { '-' } else { '+' }, ms.unsigned_abs());
-        // Replaced atomically, so that the library never reads a partial offset.
-        let next = self.file.with_extension("next");
-        fs::write(&next, format!("{sign}{}.{:03}{suffix}\n", ms / 1000, ms % 1000))?;
-        fs::rename(next, &self.file)
+        offsets::write(&self.file, &format!("{sign}{}.{:03}{suffix}\n", ms / 1000, ms % 1000))
     }
 }

@@ -21,7 +21,10 @@ use procfs::{
     process::{MMPermissions, MMapPath, Process},
 };
 
-use super::library::{FILE_VARIABLE, SETTINGS};
+use super::{
+    library::{FILE_VARIABLE, SETTINGS},
+    program::live_thread,
+};
 use crate::procfs::sockets_of;
 
 /// The digits between an offset's milliseconds and its version.
@@ -42,6 +45,7 @@ pub(super) fn suffix(version: u32) -> String {
 /// Returns whether process `pid` has a socket on one of the local `ports`, listening or connected. A worker has no
 /// `ports`, so each of its TCP and UDP sockets counts.
 pub(super) fn serves(pid: u32, ports: &[u16]) -> bool {
+    let pid = live_thread(pid);
     let own: BTreeSet<u64> = sockets_of(pid).map(|(_, inode)| inode).collect();
     let Some(process) = Process::new(pid.cast_signed()).ok().filter(|_| !own.is_empty()) else {
         return false;
@@ -65,12 +69,12 @@ pub(super) fn oldest(pids: &[u32]) -> Option<u32> {
 
 /// Returns a value that changes when process `pid` executes another program: its auxiliary vector, which has random addresses.
 pub(super) fn program_of(pid: u32) -> Option<Vec<u8>> {
-    fs::read(format!("/proc/{pid}/auxv")).ok()
+    fs::read(format!("/proc/{}/auxv", live_thread(pid))).ok()
 }
 
 /// Returns the newest version in the memory of `library` in process `pid`, or `None` if there is none or it has exited.
 pub(super) fn version_read(pid: u32, library: &Path) -> io::Result<Option<u32>> {
-    let bytes = static_data(pid, library)?.concat();
+    let bytes = static_data(live_thread(pid), library)?.concat();
     let texts = bytes.windows(MARK.len() + VERSION_DIGITS);
     let versions = texts.filter_map(|text| str::from_utf8(text.strip_prefix(MARK.as_bytes())?).ok()?.parse().ok());
     Ok(versions.max())

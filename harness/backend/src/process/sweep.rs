@@ -7,7 +7,7 @@ use std::time::Duration;
 use firedrill_core::base::RunClock;
 
 use crate::{
-    disk,
+    clock, disk,
     pidfd::PidFd,
     procfs::{self, ProcessId},
 };
@@ -43,6 +43,7 @@ pub(super) async fn clean_up_run(run: &str, system: Option<&str>, clock: RunCloc
         .collect();
     if system.is_none() {
         left.extend(unmount_run_disks(run));
+        left.extend(clock::remove_offsets_of(run));
     }
     (killed, left)
 }

@@ -199,7 +199,9 @@ pub(crate) fn tests() -> Vec<Test> {
         clock_faults_shift_only_the_wall_clock_of_their_target,
         clock_fault_that_the_server_does_not_see_is_inconclusive,
         other_variables_of_libfaketime_do_not_override_the_offset,
+        library_that_bypasses_libfaketime_is_inconclusive,
         process_without_its_main_thread_is_inspected_too,
+        server_without_its_main_thread_can_read_the_shifted_clock,
         server_that_clears_its_environment_after_a_jump_is_inconclusive);
     add!([Faketime, Perl], server_faults: lost_clock_setting_is_noticed_behind_a_process_title);
     add!([Faketime], applications: clock_skew_counts_on_a_worker_with_a_socket,

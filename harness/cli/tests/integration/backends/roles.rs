@@ -36,12 +36,16 @@ pub(crate) fn run(role: &str) -> ExitCode {
             unsafe { signal(Signal::SIGTERM, SigHandler::SigIgn) }.unwrap();
             relay(clients, nodes);
         }
-        ["headless"] => {
-            std::thread::spawn(|| {
+        ["headless", ref then @ ..] => {
+            let then = then.join(" ");
+            std::thread::spawn(move || {
                 while std::fs::read_link("/proc/self/exe").is_ok() {
                     std::thread::yield_now();
                 }
                 std::fs::write("headless", "").unwrap();
+                if !then.is_empty() {
+                    let _ = run(&then);
+                }
                 loop {
                     std::thread::park();
                 }

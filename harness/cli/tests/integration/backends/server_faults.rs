@@ -9,6 +9,7 @@ use std::{
 
 use firedrill::base::RunClock;
 use nix::{
+    libc,
     sys::{
         signal::Signal,
         statvfs::statvfs,
@@ -44,6 +45,11 @@ pub(super) fn serve(address: &str, index: &str, tasks: &str) {
             }
         });
     }
+    if let Some(binding) = task.strip_prefix("plugin-") {
+        let flags = libc::RTLD_NOW | if binding == "deep" { libc::RTLD_DEEPBIND } else { 0 };
+        // SAFETY: the C++ library may be loaded at any time. It is a common library that imports `clock_gettime`.
+        assert!(!unsafe { libc::dlopen(c"libstdc++.so.6".as_ptr(), flags) }.is_null());
+    }
     let sparse = (task == "sparse").then(|| File::create("disk/sparse").unwrap());
     sparse.iter().for_each(|file| file.set_len(1 << 28).unwrap());
     let mut blocks = 0..;
@@ -58,7 +64,7 @@ pub(super) fn serve(address: &str, index: &str, tasks: &str) {
             "disk" => drop(use_disk()),
             "statfs" => drop(statvfs("disk")),
             "fail-stop" if !use_disk() => std::process::exit(1),
-            "clock" => print_line(&format!("clock {}", wall_minus_monotonic_ms())),
+            "clock" | "plugin-deep" | "plugin-plain" => print_line(&format!("clock {}", wall_minus_monotonic_ms())),
             _ => {}
         }
         // libfaketime breaks these two kinds of sleep unless it is adapted.
@@ -339,6 +345,18 @@ pub(super) fn other_variables_of_libfaketime_do_not_override_the_offset() {
         offsets_ms.clone().max().unwrap() - offsets_ms.min().unwrap() > 3_599_000,
         "{log}"
     );
+}
+
+pub(super) fn library_that_bypasses_libfaketime_is_inconclusive() {
+    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
+    scenario("plugin-deep", steps.clone()).expect(5, &["libstdc++", "so that it bypasses libfaketime"]);
+    scenario("plugin-plain", steps).expect(0, &[]);
+}
+
+pub(super) fn server_without_its_main_thread_can_read_the_shifted_clock() {
+    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
+    let scenario = scenario("clock", steps).role("headless witness {listen:client} {index} clock");
+    scenario.expect(0, &[]);
 }
 
 pub(super) fn process_without_its_main_thread_is_inspected_too() {
