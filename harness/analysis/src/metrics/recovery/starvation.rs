@@ -188,8 +188,8 @@ pub(crate) struct Starvation<'a> {
     pub(crate) is_interruption: bool,
     /// Whether a success ended it.
     pub(crate) is_over: bool,
-    /// Whether its series has all operations of the shard.
-    is_shard_wide: bool,
+    /// If its series has all operations of the shard, the time of the shard's next success. The client may have given up earlier.
+    standstill_end: Option<Nanos>,
     /// The start of the earliest starvation on its shard that ended with it, or of the [`Standstill`] that it met. A sparse series
     /// meets an outage late, so its own start does not show which fault the outage began with.
     part_of: Option<Origin<'a>>,
@@ -268,8 +268,8 @@ fn link_to_earliest<'a>(starvations: &mut [Starvation<'a>], baseline: &Baseline)
         if it.part_of.is_none() {
             by_end.entry((shard, it.to)).or_insert(own);
         }
-        if it.is_shard_wide {
-            let (origin, to) = (it.part_of.unwrap_or(own), it.to);
+        if let Some(to) = it.standstill_end {
+            let origin = it.part_of.unwrap_or(own);
             standstills.insert(
                 shard,
                 Standstill {
@@ -715,7 +715,7 @@ impl<'a> OneSeries<'a, '_> {
             later: lag,
             is_interruption: matches!(self.key, Key::Shard(_)),
             is_over: next.is_some(),
-            is_shard_wide: matches!(self.key, Key::Shard(_)),
+            standstill_end: matches!(self.key, Key::Shard(_)).then(|| next.map_or(to, |it| it.done)),
             part_of: None,
         }
     }
@@ -921,7 +921,7 @@ mod tests {
                 later: Duration::ZERO,
                 is_interruption: true,
                 is_over: true,
-                is_shard_wide: false,
+                standstill_end: None,
                 part_of: None,
             });
             link_to_earliest(&mut starvations, &BASELINE);

@@ -595,10 +595,10 @@ fn answers_in_flight_do_not_hand_a_starvation_over_to_a_later_fault() {
     }
 }
 
-/// The server holds all requests during the second fault, and then serves them in order, or in the order of their retries.
+/// The server holds all requests during the second fault, and then serves them in order or in batches. Or most clients give up.
 #[test]
 fn queue_of_a_later_faults_outage_does_not_count_for_the_first_fault() {
-    for is_in_order in [true, false] {
+    for shape in ["in order", "batches", "timeouts"] {
         let mut events = run(&[(5000, 15_000), (6500, 10_500)], &[]);
         for event in &mut events {
             if let Event::Op(op) = event
@@ -606,15 +606,17 @@ fn queue_of_a_later_faults_outage_does_not_count_for_the_first_fault() {
             {
                 let ms = op.intended.0 / 1_000_000;
                 op.session = if op.probe { op.session } else { 9000 + ms / 10 };
-                match (is_in_order, ms) {
-                    (true, 6500..11_500) => op.done = at(10_502 + (ms - 6500) / 5),
-                    (false, 6500..10_500) => op.done = at(10_502 + ms / 10 % 3 * 400),
+                match (shape, ms) {
+                    ("in order", 6500..11_500) => op.done = at(10_502 + (ms - 6500) / 5),
+                    ("batches", 6500..10_500) => op.done = at(10_502 + ms / 10 % 3 * 400),
+                    ("timeouts", 9500..10_500) => op.done = at(10_502),
+                    ("timeouts", 6500..9500) => (op.outcome, op.done) = (Outcome::Unknown, at(ms + 500)),
                     _ => {}
                 }
             }
         }
         let gap = row(&analyse(events), "1-kill", "send", "all").worst_gap_ms;
-        assert!(gap.high() < Some(300.0), "in order: {is_in_order}: {gap:?}");
+        assert!(gap.high() < Some(300.0), "{shape}: {gap:?}");
     }
 }
 
