@@ -268,7 +268,8 @@ fn link_to_earliest<'a>(starvations: &mut [Starvation<'a>], baseline: &Baseline)
         if it.part_of.is_none() {
             by_end.entry((shard, it.to)).or_insert(own);
         }
-        if let Some(to) = it.standstill_end {
+        // Short pauses can follow each other for a whole fault, without being one outage.
+        if let Some(to) = it.standstill_end.filter(|to| to.since(it.from) > BLIP_MAX) {
             let origin = it.part_of.unwrap_or(own);
             standstills.insert(
                 shard,

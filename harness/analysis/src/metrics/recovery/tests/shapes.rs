@@ -620,6 +620,31 @@ fn queue_of_a_later_faults_outage_does_not_count_for_the_first_fault() {
     }
 }
 
+/// During the second fault, answers come in batches, but well within the latency limit. One user is refused 3.5 s into that fault.
+#[test]
+fn short_pauses_of_a_later_fault_do_not_take_over_a_starvation() {
+    let mut events = run(&[(5000, 15_000), (6500, 14_000)], &[]);
+    for event in &mut events {
+        if let Event::Op(op) = event
+            && op.class == Class::Send
+        {
+            let ms = op.intended.0 / 1_000_000;
+            if (6500..14_000).contains(&ms) {
+                op.done = at(ms / 200 * 200 + 400);
+                op.session = if op.probe { op.session } else { 10_000 + ms / 10 };
+            }
+            if !op.probe && ms % 50 < 10 {
+                op.session = 9990;
+                if (10_000..13_400).contains(&ms) {
+                    op.done = at(13_600);
+                }
+            }
+        }
+    }
+    let gap = row(&analyse_with_limit(events, "1s"), "1-kill", "send", "all").worst_gap_ms;
+    assert!(gap.high() >= Some(2800.0), "{gap:?}");
+}
+
 /// The server holds all requests during the second fault. One user sends nothing until 2.3 s into that fault.
 #[test]
 fn user_who_meets_a_later_faults_outage_late_does_not_count_for_the_first_fault() {
