@@ -620,7 +620,7 @@ fn queue_of_a_later_faults_outage_does_not_count_for_the_first_fault() {
     }
 }
 
-/// During the second fault, answers come in batches, but well within the latency limit. One user is refused 3.5 s into that fault.
+/// During the second fault, answers come in batches, but well within the latency limit. One user starves from 3.5 s into that fault.
 #[test]
 fn short_pauses_of_a_later_fault_do_not_take_over_a_starvation() {
     let mut events = run(&[(5000, 15_000), (6500, 14_000)], &[]);
