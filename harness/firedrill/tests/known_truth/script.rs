@@ -101,6 +101,8 @@ pub(crate) struct Script {
     attempts: u32,
     /// The time that the healthy target takes. [`Script::truth`] assumes [`SERVICE`].
     pub(crate) service: f64,
+    /// How much longer every operation takes once a fault has been injected. [`Script::truth`] assumes zero.
+    pub(crate) slowdown: f64,
     /// When the harness stalls before the first fault, since the start of the run, and for how long.
     pub(crate) steady_stall: Option<(f64, f64)>,
     success_percent: f64,
@@ -202,6 +204,7 @@ impl Script {
             timeout: pick(rng, &[1500.0, PATIENT]),
             attempts: 1,
             service: SERVICE,
+            slowdown: 0.0,
             steady_stall: None,
             success_percent: pick(rng, &[50.0, 80.0, 95.0, 99.0, 99.9]),
             p99: pick(rng, &[None, Some(100.0), Some(250.0), Some(1000.0)]),
@@ -395,6 +398,19 @@ impl Script {
             budgets: Vec::new(),
             ..Self::new(seed)
         }
+    }
+
+    /// Returns a script whose one fault refuses the operations of some keys, and makes those of all others slower than normal.
+    pub(crate) fn with_slow_neighbours(seed: u64) -> Self {
+        let rng = &mut ChaCha8Rng::seed_from_u64(seed);
+        let mut script = Self::with_hidden_relapse(seed);
+        (script.kind, script.keys, script.attempts) = (Kind::Store, pick(rng, &[3, 6, 12]), 1);
+        (script.service, script.slowdown) = (SERVICE, between(rng, 30, 400));
+        let (fault, begin) = (&mut script.faults[0], pick(rng, &[0.0, 1500.0]));
+        fault.scope = pick(rng, &[Scope::Key(1), Scope::Range(2)]);
+        (fault.windows, fault.stall) = (vec![(begin, begin + between(rng, 3000, 5000))], None);
+        fault.lasts = fault.end();
+        script
     }
 
     /// Returns the script for a third run of some seeds, in which the faults hit a dependency. Their effects still begin late,

@@ -58,3 +58,25 @@ async fn worst_gap_covers_a_key_that_starves_within_the_normal_latency() {
     let measured = metric(&run, "worst_gap");
     assert!(truth > 550.0 && measured.high() >= Some(truth), "{measured:?}, {truth}");
 }
+
+#[tokio::test]
+async fn worst_gap_covers_a_key_that_is_refused_while_the_others_are_slow() {
+    for seed in 0..24 {
+        let run = Run::of(Script::with_slow_neighbours(seed)).await;
+        let refused = run
+            .log
+            .served
+            .iter()
+            .filter(|it| it.key == Some(1) && it.acknowledged.is_none());
+        let refused = Vec::from_iter(refused.map(|it| it.arrived));
+        // Answers in flight may still arrive after the first refusal.
+        let at_least = refused[refused.len() - 1] - refused[0] - run.script.slowdown - run.script.service;
+        let (from, to) = run.script.faults[0].windows[0];
+        let at_most = to - from + run.script.slowdown + run.script.service;
+        let measured = metric(&run, "worst_gap");
+        assert!(
+            measured.high() >= Some(at_least) && measured.low() <= Some(at_most),
+            "seed {seed}: {measured:?}, but {at_least} to {at_most}"
+        );
+    }
+}

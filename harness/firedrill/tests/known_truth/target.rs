@@ -139,6 +139,7 @@ impl Target {
         let Some((fault, injected)) = latest.map(|it| (&self.script.faults[it], state.log.injected[it])) else {
             return Ok(served);
         };
+        let served = served + self.script.slowdown;
         let in_scope = match fault.scope {
             Scope::All => true,
             Scope::Load => key.is_some(),

@@ -87,6 +87,13 @@ enum Evidence {
     Interruption,
 }
 
+impl Evidence {
+    /// Returns whether the whole run counts as a starvation of its own series.
+    fn is_starvation(self) -> bool {
+        matches!(self, Self::Ambiguous | Self::Interruption)
+    }
+}
+
 /// The first and last sample of each interruption found so far, by the number of its series.
 type Interruptions = [Vec<(usize, usize)>];
 
@@ -237,6 +244,25 @@ struct Standstill<'a> {
     to: Nanos,
     /// The end of the latest starvation in that queue so far.
     drained: Nanos,
+    /// The shortest wait at the end of that queue since the shard served again.
+    wait_min: Duration,
+}
+
+impl Standstill<'_> {
+    /// Returns whether the starvation is a wait in this queue, and adds it if so. A queue that drains does not grow again.
+    fn enqueue(&mut self, it: &Starvation<'_>) -> bool {
+        let wait = it.to.since(it.from).max(it.first.latency());
+        let is_queued = it.from < self.drained
+            && it.to <= self.drained.plus(BLIP_MAX)
+            && wait.saturating_sub(BLIP_MAX) <= self.wait_min;
+        if is_queued && it.to > self.drained {
+            self.drained = it.to;
+            if it.first.intended >= self.to {
+                self.wait_min = self.wait_min.min(wait);
+            }
+        }
+        is_queued
+    }
 }
 
 /// Sets [`Starvation::part_of`]. The `starvations` must be sorted by start.
@@ -248,14 +274,8 @@ fn link_to_earliest<'a>(starvations: &mut [Starvation<'a>], baseline: &Baseline)
             first_held: it.first_held,
             onset: it.onset(),
         };
-        let mut standstill = standstills.get_mut(shard);
-        let is_queued =
-            |it: &Standstill<'_>, (from, to): (Nanos, Nanos)| from < it.drained && to <= it.drained.plus(BLIP_MAX);
-        let span = (it.from, it.to);
-        if let Some(standstill) = standstill.as_mut().filter(|it| is_queued(it, span)) {
-            standstill.drained = standstill.drained.max(it.to);
-        }
-        let standstill = standstill.filter(|standstill| it.from < standstill.to || is_queued(standstill, span));
+        let standstill = standstills.get_mut(shard);
+        let met = standstill.and_then(|met| (met.enqueue(it) || it.from < met.to).then_some(met.origin));
         let ends = (shard, it.to.minus(BLIP_MAX).max(it.from).min(it.to))..=(shard, it.to.plus(BLIP_MAX));
         let candidates = by_end.range(ends).map(|(_, origin)| *origin);
         // An error shows at once, so it can be evidence against an earlier fault when an older wait is not yet.
@@ -263,7 +283,7 @@ fn link_to_earliest<'a>(starvations: &mut [Starvation<'a>], baseline: &Baseline)
             origin.onset <= own.onset
                 && baseline.unusual_from(origin.first_held) <= baseline.unusual_from(own.first_held)
         };
-        let candidates = candidates.chain(standstill.map(|it| it.origin)).filter(showed_earlier);
+        let candidates = candidates.chain(met).filter(showed_earlier);
         it.part_of = candidates.min_by_key(|origin| origin.onset);
         if it.part_of.is_none() {
             by_end.entry((shard, it.to)).or_insert(own);
@@ -277,6 +297,7 @@ fn link_to_earliest<'a>(starvations: &mut [Starvation<'a>], baseline: &Baseline)
                     origin,
                     to,
                     drained: to,
+                    wait_min: Duration::MAX,
                 },
             );
         }
@@ -328,8 +349,11 @@ impl<'a> SeriesFindings<'a> {
         // A stall of the harness makes the operations of all series bad, and so would make a real outage look like chance.
         let is_harmed = is_bad.iter().zip(&is_held).map(|(bad, held)| *bad && *held).collect();
         let flags = |of| Flags::new(samples, (&series, all.len()), &shards, of);
+        // Likewise, slow successes of the other series would make the failures of one series look like chance.
+        let is_failed = Vec::from_iter(samples.iter().map(|it| !it.ok));
+        let failed = (is_failed != is_held && is_failed.contains(&true)).then(|| flags(is_failed));
         let (held, harmed) = (flags(is_held), flags(is_harmed));
-        let [mut bad_runs, mut held_runs] = [(); 2].map(|()| vec![Vec::new(); all.len()]);
+        let [mut bad_runs, mut held_runs, mut failed_runs] = [(); 3].map(|()| vec![Vec::new(); all.len()]);
         let total = |key: &Key<&'a Name>, indexes: &[usize]| {
             let time = |position: usize| samples[indexes[position]].intended;
             let kept = (indexes.len(), time(indexes.len() - 1).since(time(0)));
@@ -356,7 +380,16 @@ impl<'a> SeriesFindings<'a> {
             found
                 .outages
                 .extend(one.outages(one.runs(&is_bad, &harmed, &mut bad_runs)));
-            one.starvations(one.runs(&held.of, &held, &mut held_runs), &held, &mut found.starvations);
+            let runs = one.runs(&held.of, &held, &mut held_runs);
+            if let Some(failed) = &failed {
+                let mut hidden = one.runs(&failed.of, failed, &mut failed_runs);
+                hidden.retain(|(run, evidence)| {
+                    let around = runs.get(runs.partition_point(|it| it.0.end <= run.start));
+                    evidence.is_starvation() && !around.is_some_and(|it| it.1.is_starvation())
+                });
+                one.starvations(hidden, failed, &mut found.starvations);
+            }
+            one.starvations(runs, &held, &mut found.starvations);
         }
         found.starvations.sort_by_key(|it| it.from);
         link_to_earliest(&mut found.starvations, baseline);
@@ -635,7 +668,7 @@ impl<'a> OneSeries<'a, '_> {
                 }
             }
             let is_shard_down = evidence == Evidence::Chance && self.is_shard_down(&run);
-            if matches!(evidence, Evidence::Chance | Evidence::Contained) && !is_shard_down {
+            if !evidence.is_starvation() && !is_shard_down {
                 continue;
             }
             for waiting in run.chunk_by(|a, b| gap_of(a.intended) == gap_of(b.intended)) {
@@ -830,6 +863,33 @@ mod tests {
             "{low} {high}"
         );
         assert_eq!(outages, 1);
+    }
+
+    /// The other sessions take longer than normal, or longer than the limit.
+    #[test]
+    fn slow_successes_do_not_excuse_the_failures_of_a_session() {
+        for latency in [40, 150, 400] {
+            let samples = traffic(7, |ms, sample| match (sample.session, ms) {
+                (0, 8000..12_000) => sample.ok = false,
+                (_, 2000..14_000) => sample.done = at(ms + latency),
+                _ => {}
+            });
+            let (low, high, _) = found(&samples);
+            assert!(
+                (3400.0..=4000.0).contains(&low) && (4000.0..4600.0).contains(&high),
+                "{latency}: {low} {high}"
+            );
+        }
+    }
+
+    #[test]
+    fn random_errors_among_slow_successes_starve_nobody() {
+        let rng = std::cell::RefCell::new(firedrill_core::base::RngStreams::new(1).stream("errors"));
+        let samples = traffic(100, |ms, sample| {
+            (sample.ok, sample.done) = (!rng.borrow_mut().next_u32().is_multiple_of(5), at(ms + 40));
+        });
+        let (_, high, _) = found(&samples);
+        assert!(high < 100.0, "{high}");
     }
 
     #[test]

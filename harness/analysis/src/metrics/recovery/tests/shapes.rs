@@ -590,8 +590,11 @@ fn answers_in_flight_do_not_hand_a_starvation_over_to_a_later_fault() {
                 }
             }
         }
-        let gap = row(&analyse_with_limit(events, "1s"), "1-kill", "send", "all").worst_gap_ms;
-        assert!(gap.high() >= Some(2950.0), "until {first_ends}: {gap:?}");
+        let rows = analyse_with_limit(events, "1s");
+        let row = row(&rows, "1-kill", "send", "all");
+        for (measured, truth) in [(row.worst_gap_ms, 2950.0), (row.time_to_first_success_ms, 4200.0)] {
+            assert!(measured.high() >= Some(truth), "until {first_ends}: {measured:?}");
+        }
     }
 }
 
@@ -623,26 +626,48 @@ fn queue_of_a_later_faults_outage_does_not_count_for_the_first_fault() {
 /// During the second fault, answers come in batches, but well within the latency limit. One user starves from 3.5 s into that fault.
 #[test]
 fn short_pauses_of_a_later_fault_do_not_take_over_a_starvation() {
-    let mut events = run(&[(5000, 15_000), (6500, 14_000)], &[]);
-    for event in &mut events {
-        if let Event::Op(op) = event
-            && op.class == Class::Send
-        {
-            let ms = op.intended.0 / 1_000_000;
-            if (6500..14_000).contains(&ms) {
-                op.done = at(ms / 200 * 200 + 400);
-                op.session = if op.probe { op.session } else { 10_000 + ms / 10 };
-            }
-            if !op.probe && ms % 50 < 10 {
-                op.session = 9990;
-                if (10_000..13_400).contains(&ms) {
-                    op.done = at(13_600);
+    for batch in [200, 300, 450] {
+        let mut events = run(&[(5000, 15_000), (6500, 14_000)], &[]);
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && op.class == Class::Send
+            {
+                let ms = op.intended.0 / 1_000_000;
+                if (6500..14_000).contains(&ms) {
+                    op.done = at((ms / batch + 2) * batch);
+                    op.session = if op.probe { op.session } else { 10_000 + ms / 10 };
+                }
+                if !op.probe && ms % 50 < 10 {
+                    op.session = 9990;
+                    if (10_000..13_400).contains(&ms) {
+                        op.done = at(13_400_u64.div_ceil(batch) * batch + batch);
+                    }
                 }
             }
         }
+        let gap = row(&analyse_with_limit(events, "1s"), "1-kill", "send", "all").worst_gap_ms;
+        assert!(gap.high() >= Some(2800.0), "every {batch} ms: {gap:?}");
     }
-    let gap = row(&analyse_with_limit(events, "1s"), "1-kill", "send", "all").worst_gap_ms;
-    assert!(gap.high() >= Some(2800.0), "{gap:?}");
+}
+
+/// The second fault begins with a standstill, and leaves the server a little slow. From 4.5 s into it, the users' waits grow to 3 s.
+#[test]
+fn queue_that_grows_again_is_no_part_of_a_later_faults_standstill() {
+    for (standstill, slow) in [(400, 60), (2000, 300)] {
+        let mut events = run(&[(5000, 15_000), (6500, 14_000)], &[]);
+        for event in &mut events {
+            if let Event::Op(op) = event
+                && op.class == Class::Send
+                && let ms @ 6500..12_500 = op.intended.0 / 1_000_000
+            {
+                let growth = ms.saturating_sub(11_000) * 2 * u64::from(!op.probe);
+                op.done = at(ms.max(6500 + standstill) + slow + growth);
+                op.session = if op.probe { op.session } else { 10_000 + ms / 10 };
+            }
+        }
+        let gap = row(&analyse_with_limit(events, "1s"), "1-kill", "send", "all").worst_gap_ms;
+        assert!(gap.high() >= Some(2800.0), "after {standstill} ms: {gap:?}");
+    }
 }
 
 /// The server holds all requests during the second fault. One user sends nothing until 2.3 s into that fault.
