@@ -96,4 +96,8 @@ impl WallClocks for SimClocks {
     fn unaffected(&self, _: &str, _: &[u32]) -> Result<Option<String>, BackendError> {
         Ok(None)
     }
+
+    fn bypassed(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
+        self.unaffected(node, pids)
+    }
 }

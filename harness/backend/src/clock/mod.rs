@@ -70,6 +70,13 @@ pub trait WallClocks: Send + Sync {
     /// # Errors
     /// Fails if the node has no clock of its own.
     fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError>;
+
+    /// Describes the first of `pids`, the processes of `node`, in which some code bypasses the shifted clock. This reads megabytes of each
+    /// process's memory, so it should be called less often than [`unaffected`](Self::unaffected).
+    ///
+    /// # Errors
+    /// Fails if the node has no clock of its own.
+    fn bypassed(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError>;
 }
 
 /// Wall clocks that libfaketime shifts.
@@ -209,6 +216,12 @@ impl WallClocks for FakeTime {
         let unaffected = |pid: &u32| program::unaffected(*pid, &library, &file, disk.as_deref());
         Ok(pids.iter().find_map(unaffected))
     }
+
+    fn bypassed(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
+        let (disk, library) = (self.with(node, |clock| Ok(clock.disk.clone()))?, self.library());
+        let bypass = |pid: &u32| bindings::bypass(*pid, &library, disk.as_deref());
+        Ok(pids.iter().find_map(bypass))
+    }
 }
 
 impl FakeTime {
@@ -237,6 +250,10 @@ impl FakeTime {
             .env
             .remove("LD_PRELOAD")
             .or_else(|| std::env::var("LD_PRELOAD").ok());
+        // Otherwise a library's bypass would show only after its first call, perhaps in a child that exits at once.
+        node.env
+            .entry("LD_BIND_NOW".to_owned())
+            .or_insert_with(|| "1".to_owned());
         let preload = format!("{} {}", library.display(), others.unwrap_or_default());
         let file = file.to_string_lossy();
         let own = [("LD_PRELOAD", preload.trim_end()), (library::FILE_VARIABLE, &*file)];

@@ -63,11 +63,6 @@ pub(super) fn unaffected(pid: u32, library: &Path, offset_file: &Path, disk: Opt
         return None;
     } else if !maps.contains(&*library.to_string_lossy()) {
         "has not loaded libfaketime; it must keep LD_PRELOAD and be allowed to execute files in the run directory"
-    } else if let Some(file) = super::bindings::file_with_real_clock(thread, library, disk) {
-        &format!(
-            "has loaded {} so that it bypasses libfaketime; load that library without RTLD_DEEPBIND or dlmopen",
-            file.display()
-        )
     } else if super::readers::has_lost_offset_file(thread, library) {
         "cannot read the file that FAKETIME_TIMESTAMP_FILE names; it must keep that variable, as nginx does with \
          `env FAKETIME_TIMESTAMP_FILE;`, and must not lose access to the run directory by a chroot or a change of its user"

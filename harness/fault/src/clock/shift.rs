@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use firedrill_backend::{Backend, BackendError, clock::ClockWatch};
+use firedrill_backend::{
+    Backend, BackendError,
+    clock::{ClockWatch, WallClocks},
+};
 use firedrill_core::{base::virtual_time, history::HarnessKind};
 
 use super::offset::ClockOffset;
@@ -10,6 +13,8 @@ use crate::prelude::*;
 
 /// A new process is inspected at each of this many checks, and then once in this many, because it may start another program.
 const INSPECTIONS: u32 = 5;
+/// The search for code that bypasses the shifted clock costs more. It runs at the first and last of those checks, and once in this many.
+const SEARCH_PERIOD: u32 = 40;
 /// Interval between two checks of a node's processes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -32,7 +37,10 @@ pub(super) async fn shift(fault: &FaultContext, offset: ClockOffset) -> Result<E
 pub(super) async fn inspect(fault: &FaultContext) -> Result<(), BoxError> {
     for node in fault.targets() {
         let (backend, name) = (Arc::clone(&fault.nodes().backend), node.clone());
-        let inspect = move || backend.wall_clocks()?.unaffected(&name, &backend.pids()?.pids(&name)?);
+        let inspect = move || {
+            let (clocks, pids) = (backend.wall_clocks()?, backend.pids()?.pids(&name)?);
+            find_unshifted(clocks, &name, &pids, &pids)
+        };
         match virtual_time::blocking(inspect).await? {
             Ok(None) | Err(BackendError::NotRunning { .. }) => {}
             Ok(Some(reason)) => return Err(record_unshifted(fault, node, &reason).into()),
@@ -40,6 +48,19 @@ pub(super) async fn inspect(fault: &FaultContext) -> Result<(), BoxError> {
         }
     }
     Ok(())
+}
+
+/// Describes a process among `inspected` that cannot see the offset, or else one among `searched` in which some code cannot.
+fn find_unshifted(
+    clocks: &dyn WallClocks,
+    node: &str,
+    inspected: &[u32],
+    searched: &[u32],
+) -> Result<Option<String>, BackendError> {
+    match clocks.unaffected(node, inspected)? {
+        None => clocks.bypassed(node, searched),
+        reason => Ok(reason),
+    }
 }
 
 /// Records and describes that a part of `node` runs on the real time. No real machine has two wall clocks, so the system is not
@@ -103,7 +124,7 @@ impl Watch {
                 if is_settled_by_read && !self.unread.contains_key(node) {
                     continue;
                 }
-                match check(backend, node, self.nodes.entry(node.clone()).or_default()).await {
+                match check(backend, node, self.nodes.entry(node.clone()).or_default(), ended).await {
                     Ok((was_read, unaffected)) => {
                         match was_read {
                             true => drop(self.unread.remove(node)),
@@ -149,11 +170,12 @@ impl Watch {
     }
 }
 
-/// Returns whether the node has read its clock, and describes a process that cannot see the offset.
+/// Returns whether the node has read its clock, and describes a process that cannot see the offset. The last check omits no process.
 async fn check(
     backend: &Arc<dyn Backend>,
     node: &str,
     watch: &mut NodeWatch,
+    is_last: bool,
 ) -> Result<(bool, Option<String>), BackendError> {
     let (backend, node, mut moved) = (Arc::clone(backend), node.to_owned(), std::mem::take(watch));
     let check = move || {
@@ -161,11 +183,13 @@ async fn check(
             let (clocks, pids) = (backend.wall_clocks()?, backend.pids()?.pids(&node)?);
             let count = |pid: &u32| (*pid, moved.inspections.get(pid).map_or(1, |it| it.saturating_add(1)));
             moved.inspections = pids.iter().map(count).collect();
-            let due = moved
-                .inspections
-                .iter()
-                .filter(|(_, count)| **count <= INSPECTIONS || count.is_multiple_of(INSPECTIONS));
-            let unaffected = clocks.unaffected(&node, &Vec::from_iter(due.map(|(pid, _)| *pid)))?;
+            let due = |is_due: fn(u32) -> bool| {
+                let due = moved.inspections.iter().filter(|(_, count)| is_last || is_due(**count));
+                Vec::from_iter(due.map(|(pid, _)| *pid))
+            };
+            let inspected = due(|count| count <= INSPECTIONS || count.is_multiple_of(INSPECTIONS));
+            let searched = due(|count| count == 1 || count == INSPECTIONS || count.is_multiple_of(SEARCH_PERIOD));
+            let unaffected = find_unshifted(clocks, &node, &inspected, &searched)?;
             Ok((clocks.was_read(&node, &pids, &mut moved.clock)?, unaffected))
         };
         (look(), moved)

@@ -1,9 +1,11 @@
 //! End-to-end tests of disk faults, clock faults and crash loops, checked against what the nodes log.
 
 use std::{
+    ffi::CStr,
     fs::{self, File},
     io::{self, Write as _},
     os::unix::fs::FileExt as _,
+    sync::atomic::{AtomicPtr, Ordering},
     time::Duration,
 };
 
@@ -45,11 +47,10 @@ pub(super) fn serve(address: &str, index: &str, tasks: &str) {
             }
         });
     }
-    if let Some(binding) = task.strip_prefix("plugin-") {
-        let flags = libc::RTLD_NOW | if binding == "deep" { libc::RTLD_DEEPBIND } else { 0 };
-        // SAFETY: the C++ library may be loaded at any time. It is a common library that imports `clock_gettime`.
-        assert!(!unsafe { libc::dlopen(c"libstdc++.so.6".as_ptr(), flags) }.is_null());
-    }
+    let task = task.strip_prefix("load-").map_or(task, |how| {
+        load_clock_function(how);
+        "clock"
+    });
     let sparse = (task == "sparse").then(|| File::create("disk/sparse").unwrap());
     sparse.iter().for_each(|file| file.set_len(1 << 28).unwrap());
     let mut blocks = 0..;
@@ -64,7 +65,7 @@ pub(super) fn serve(address: &str, index: &str, tasks: &str) {
             "disk" => drop(use_disk()),
             "statfs" => drop(statvfs("disk")),
             "fail-stop" if !use_disk() => std::process::exit(1),
-            "clock" | "plugin-deep" | "plugin-plain" => print_line(&format!("clock {}", wall_minus_monotonic_ms())),
+            "clock" => print_line(&format!("clock {}", wall_minus_monotonic_ms())),
             _ => {}
         }
         // libfaketime breaks these two kinds of sleep unless it is adapted.
@@ -74,6 +75,36 @@ pub(super) fn serve(address: &str, index: &str, tasks: &str) {
         let set = timer.set(Expiration::OneShot(soon()), TimerSetTimeFlags::TFD_TIMER_ABSTIME);
         set.and_then(|()| timer.wait()).unwrap();
     }
+}
+
+/// Loads a library that imports `clock_gettime`, or looks that function up, in the way that `how` names.
+fn load_clock_function(how: &str) {
+    // The address is kept behind 32 MiB of unused data.
+    static TABLE: [AtomicPtr<libc::c_void>; 4 << 20] = [const { AtomicPtr::new(std::ptr::null_mut()) }; _];
+    let (plugin, now) = (c"libstdc++.so.6".as_ptr(), libc::RTLD_NOW);
+    // SAFETY: these system libraries may be loaded at any time, and nothing in them is called.
+    let loaded = unsafe {
+        let look_up = |library: &CStr| libc::dlsym(libc::dlopen(library.as_ptr(), now), c"clock_gettime".as_ptr());
+        match how {
+            "plain" => libc::dlopen(plugin, now),
+            "deep" => libc::dlopen(plugin, now | libc::RTLD_DEEPBIND),
+            "lazy" => libc::dlopen(plugin, libc::RTLD_LAZY | libc::RTLD_DEEPBIND),
+            "namespace" => libc::dlmopen(libc::LM_ID_NEWLM, plugin, now),
+            "deleted" => {
+                let arch = std::env::consts::ARCH;
+                fs::copy(format!("/usr/lib/{arch}-linux-gnu/libstdc++.so.6"), "plugin.so").unwrap();
+                let loaded = libc::dlopen(c"./plugin.so".as_ptr(), now | libc::RTLD_DEEPBIND);
+                fs::remove_file("plugin.so").unwrap();
+                loaded
+            }
+            "global" => libc::dlsym(libc::RTLD_DEFAULT, c"clock_gettime".as_ptr()),
+            "libc" => look_up(c"libc.so.6"),
+            "vdso" => look_up(c"linux-vdso.so.1"),
+            _ => unreachable!("{how}"),
+        }
+    };
+    assert!(!loaded.is_null());
+    std::hint::black_box(&TABLE[TABLE.len() - 1]).store(loaded, Ordering::Relaxed);
 }
 
 /// Logs each call that is slow or fails. Returns whether all succeeded.
@@ -349,8 +380,19 @@ pub(super) fn other_variables_of_libfaketime_do_not_override_the_offset() {
 
 pub(super) fn library_that_bypasses_libfaketime_is_inconclusive() {
     let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
-    scenario("plugin-deep", steps.clone()).expect(5, &["libstdc++", "so that it bypasses libfaketime"]);
-    scenario("plugin-plain", steps).expect(0, &[]);
+    for (task, file) in [
+        ("load-deep", "libstdc++"),
+        ("load-lazy", "libstdc++"),
+        ("load-namespace", "libstdc++"),
+        ("load-deleted", "plugin.so"),
+        ("load-libc", "integration"),
+        ("load-vdso", "integration"),
+    ] {
+        scenario(task, steps.clone()).expect(5, &[file, "which bypasses libfaketime"]);
+    }
+    for task in ["load-plain", "load-global"] {
+        scenario(task, steps.clone()).expect(0, &[]);
+    }
 }
 
 pub(super) fn server_without_its_main_thread_can_read_the_shifted_clock() {
