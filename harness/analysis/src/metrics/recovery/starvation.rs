@@ -94,6 +94,9 @@ impl Evidence {
     }
 }
 
+/// The positions of unbroken runs of operations within their series, in order.
+type Runs = Vec<(Range<usize>, Evidence)>;
+
 /// The first and last sample of each interruption found so far, by the number of its series.
 type Interruptions = [Vec<(usize, usize)>];
 
@@ -176,6 +179,26 @@ impl Shards {
         self.positions.push(u32::try_from(own.len()).unwrap_or(u32::MAX));
         own.push(index);
     }
+
+    /// Flags each sample that failed, or that was held until its shard had served one that was scheduled [`BLIP_MAX`] later. A shard
+    /// that is slow for everyone has few of those.
+    fn unserved(&self, samples: &[Sample<'_>], is_held: &[bool]) -> Vec<bool> {
+        let mut flags = vec![false; samples.len()];
+        for shard in self.indexes.values() {
+            let mut later = shard.iter().rev().map(|it| &samples[*it]).peekable();
+            let mut first_success = Nanos(u64::MAX);
+            for &index in shard.iter().rev() {
+                let sample = &samples[index];
+                while let Some(it) = later.next_if(|it| it.intended.since(sample.intended) >= BLIP_MAX) {
+                    if it.ok {
+                        first_success = first_success.min(it.done);
+                    }
+                }
+                flags[index] = !sample.ok || (is_held[index] && first_success < sample.done);
+            }
+        }
+        flags
+    }
 }
 
 /// An interval in which the operations of one series waited or failed, and none succeeded.
@@ -251,14 +274,15 @@ struct Standstill<'a> {
 impl Standstill<'_> {
     /// Returns whether the starvation is a wait in this queue, and adds it if so. A queue that drains does not grow again.
     fn enqueue(&mut self, it: &Starvation<'_>) -> bool {
-        let wait = it.to.since(it.from).max(it.first.latency());
+        let length = it.to.since(it.from);
         let is_queued = it.from < self.drained
             && it.to <= self.drained.plus(BLIP_MAX)
-            && wait.saturating_sub(BLIP_MAX) <= self.wait_min;
+            && length.saturating_sub(BLIP_MAX) <= self.wait_min;
         if is_queued && it.to > self.drained {
             self.drained = it.to;
             if it.first.intended >= self.to {
-                self.wait_min = self.wait_min.min(wait);
+                // In a dense series, the answer to an earlier operation cuts the starvation short.
+                self.wait_min = self.wait_min.min(length.max(it.first.latency()));
             }
         }
         is_queued
@@ -350,10 +374,10 @@ impl<'a> SeriesFindings<'a> {
         let is_harmed = is_bad.iter().zip(&is_held).map(|(bad, held)| *bad && *held).collect();
         let flags = |of| Flags::new(samples, (&series, all.len()), &shards, of);
         // Likewise, slow successes of the other series would make the failures of one series look like chance.
-        let is_failed = Vec::from_iter(samples.iter().map(|it| !it.ok));
-        let failed = (is_failed != is_held && is_failed.contains(&true)).then(|| flags(is_failed));
+        let is_mixed = samples.iter().any(|it| !it.ok) && samples.iter().zip(&is_held).any(|(it, held)| it.ok && *held);
+        let unserved = is_mixed.then(|| flags(shards.unserved(samples, &is_held)));
         let (held, harmed) = (flags(is_held), flags(is_harmed));
-        let [mut bad_runs, mut held_runs, mut failed_runs] = [(); 3].map(|()| vec![Vec::new(); all.len()]);
+        let [mut bad_runs, mut held_runs, mut unserved_runs] = [(); 3].map(|()| vec![Vec::new(); all.len()]);
         let total = |key: &Key<&'a Name>, indexes: &[usize]| {
             let time = |position: usize| samples[indexes[position]].intended;
             let kept = (indexes.len(), time(indexes.len() - 1).since(time(0)));
@@ -381,13 +405,9 @@ impl<'a> SeriesFindings<'a> {
                 .outages
                 .extend(one.outages(one.runs(&is_bad, &harmed, &mut bad_runs)));
             let runs = one.runs(&held.of, &held, &mut held_runs);
-            if let Some(failed) = &failed {
-                let mut hidden = one.runs(&failed.of, failed, &mut failed_runs);
-                hidden.retain(|(run, evidence)| {
-                    let around = runs.get(runs.partition_point(|it| it.0.end <= run.start));
-                    evidence.is_starvation() && !around.is_some_and(|it| it.1.is_starvation())
-                });
-                one.starvations(hidden, failed, &mut found.starvations);
+            if let Some(unserved) = &unserved {
+                let hidden = one.hidden(one.runs(&unserved.of, unserved, &mut unserved_runs), &runs);
+                one.starvations(hidden, unserved, &mut found.starvations);
             }
             one.starvations(runs, &held, &mut found.starvations);
         }
@@ -488,7 +508,7 @@ impl<'a> OneSeries<'a, '_> {
 
     /// Returns the positions of each unbroken run of operations that are `is_member`, and what its flagged operations show. Adds
     /// the runs to `known`, which has those of the denser series.
-    fn runs(&self, is_member: &[bool], flags: &Flags, known: &mut Interruptions) -> Vec<(Range<usize>, Evidence)> {
+    fn runs(&self, is_member: &[bool], flags: &Flags, known: &mut Interruptions) -> Runs {
         let continues = |a: &usize, b: &usize| {
             is_member[*a] && is_member[*b] && self.samples[*b].intended.since(self.samples[*a].done) <= self.idle
         };
@@ -598,7 +618,7 @@ impl<'a> OneSeries<'a, '_> {
         (count(flagged), count(all))
     }
 
-    fn outages(&self, runs: Vec<(Range<usize>, Evidence)>) -> impl Iterator<Item = Outage> {
+    fn outages(&self, runs: Runs) -> impl Iterator<Item = Outage> {
         let improbable = runs
             .into_iter()
             .filter(|(_, evidence)| *evidence == Evidence::Interruption);
@@ -620,7 +640,22 @@ impl<'a> OneSeries<'a, '_> {
         })
     }
 
-    fn starvations(&self, runs: Vec<(Range<usize>, Evidence)>, held: &Flags, found: &mut Vec<Starvation<'a>>) {
+    /// Returns the runs of `unserved` operations that show a starvation with failures, although the run of `held` ones around them does not.
+    fn hidden(&self, mut unserved: Runs, held: &Runs) -> Runs {
+        unserved.retain_mut(|(run, evidence)| {
+            let Some((around, known)) = held.get(held.partition_point(|it| it.0.end <= run.start)) else {
+                return false;
+            };
+            // After the last failure, the series still waits for a slow success.
+            if !self.at(run.end - 1).ok && run.end < around.end {
+                run.end += 1;
+            }
+            evidence.is_starvation() && !known.is_starvation() && run.clone().any(|it| !self.at(it).ok)
+        });
+        unserved
+    }
+
+    fn starvations(&self, runs: Runs, held: &Flags, found: &mut Vec<Starvation<'a>>) {
         let all = (0..self.indexes.len()).map(|position| self.at(position));
         // Each with its end, so that sorting and searching need not visit the samples.
         let successes = LazyCell::new(|| {
@@ -865,20 +900,25 @@ mod tests {
         assert_eq!(outages, 1);
     }
 
-    /// The other sessions take longer than normal, or longer than the limit.
+    /// The other sessions take longer than normal, or longer than the limit. Some operations of the session wait instead of failing.
     #[test]
     fn slow_successes_do_not_excuse_the_failures_of_a_session() {
-        for latency in [40, 150, 400] {
-            let samples = traffic(7, |ms, sample| match (sample.session, ms) {
-                (0, 8000..12_000) => sample.ok = false,
-                (_, 2000..14_000) => sample.done = at(ms + latency),
-                _ => {}
-            });
-            let (low, high, _) = found(&samples);
-            assert!(
-                (3400.0..=4000.0).contains(&low) && (4000.0..4600.0).contains(&high),
-                "{latency}: {low} {high}"
-            );
+        let shapes: [fn(u64) -> bool; 3] = [|_| false, |ms| ms >= 9500, |ms| ms % 350 == 0];
+        for (shape, waits) in shapes.into_iter().enumerate() {
+            for latency in [40, 150, 400] {
+                let samples = traffic(7, |ms, sample| match (sample.session, ms) {
+                    (0, 8100..12_000) if waits(ms) => sample.done = at(12_040 + latency),
+                    (0, 8100..12_000) => sample.ok = false,
+                    (_, 2000..14_000) => sample.done = at(ms + latency),
+                    _ => {}
+                });
+                // The successes on both sides were scheduled at 8,050 and 12,040 ms.
+                let (low, high, _) = found(&samples);
+                assert!(
+                    (3800.0..=3990.0).contains(&low) && (3990.0..4600.0).contains(&high),
+                    "shape {shape}, {latency} ms: {low} {high}"
+                );
+            }
         }
     }
 
