@@ -11,7 +11,7 @@ use std::{
 
 use firedrill_backend::{
     BackendError,
-    clock::{ClockWatch, WallClocks},
+    clock::{ClockWatch, ProcessWatch, WallClocks},
 };
 use firedrill_core::base::lock;
 use tokio::time::Instant;
@@ -93,11 +93,7 @@ impl WallClocks for SimClocks {
         Ok(self.of(node).was_read.load(Relaxed))
     }
 
-    fn unaffected(&self, _: &str, _: &[u32]) -> Result<Option<String>, BackendError> {
+    fn unaffected(&self, _: &str, _: u32, _: &mut ProcessWatch) -> Result<Option<String>, BackendError> {
         Ok(None)
-    }
-
-    fn bypassed(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
-        self.unaffected(node, pids)
     }
 }

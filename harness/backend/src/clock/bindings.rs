@@ -24,8 +24,16 @@ use firedrill_core::base::lock;
 use memchr::memmem::Finder;
 use procfs::process::{MMPermissions, MMapPath, MemoryMap};
 
-/// The functions of the C library and the vDSO that return the wall-clock time.
-const FUNCTIONS: [&str; 5] = ["clock_gettime", "gettimeofday", "time", "timespec_get", "ftime"];
+/// The functions of the C library and the vDSO that return the wall-clock time. libfaketime does not replace the last two.
+const FUNCTIONS: [&str; 7] = [
+    "clock_gettime",
+    "gettimeofday",
+    "time",
+    "timespec_get",
+    "ftime",
+    "ntp_gettime",
+    "ntp_gettimex",
+];
 /// Parts of the names of the C library, and of the dynamic linker. Both hold real addresses without bypassing anything.
 const C_LIBRARY: [&str; 2] = ["/libc.so", "/libc-2."];
 const LINKER: [&str; 2] = ["/ld-linux", "/ld-2."];
@@ -33,6 +41,33 @@ const LINKER: [&str; 2] = ["/ld-linux", "/ld-2."];
 const CHUNK: u64 = 1 << 20;
 /// How many C libraries' functions are remembered.
 const CACHED_MAX: usize = 64;
+
+/// A process that loads no library is searched at one in this many inspections.
+const SEARCH_PERIOD: u32 = 8;
+
+/// The state of [`WallClocks::unaffected`](super::WallClocks::unaffected) for one process.
+#[derive(Debug, Default)]
+pub struct ProcessWatch {
+    /// The size of the code of its libraries at the last inspection.
+    libraries_kib: Option<u64>,
+    /// The inspections since that size changed.
+    inspections: u32,
+}
+
+impl ProcessWatch {
+    /// Counts an inspection of process `pid`, and returns whether it should include a search.
+    pub(super) fn is_due(&mut self, pid: u32) -> bool {
+        let status = crate::procfs::process(super::program::live_thread(pid)).and_then(|it| it.status().ok());
+        self.count(status.and_then(|it| it.vmlib))
+    }
+
+    fn count(&mut self, libraries_kib: Option<u64>) -> bool {
+        let is_same = std::mem::replace(&mut self.libraries_kib, libraries_kib) == libraries_kib;
+        self.inspections = if is_same { self.inspections.wrapping_add(1) } else { 0 };
+        // The first search may come before the dynamic linker has bound the new library.
+        self.inspections == 1 || self.inspections.is_multiple_of(SEARCH_PERIOD)
+    }
+}
 
 /// Describes a file of process `pid` that bypasses `library`, or may do so. Files below `disk` are not read, because the harness serves
 /// that file system itself.
@@ -80,8 +115,8 @@ pub(super) fn bypass(pid: u32, library: &Path, disk: Option<&Path>) -> Option<St
     let (path, _) = files.into_iter().find(|(_, start)| is_bypassing(start))?;
     describe(
         path,
-        "which bypasses libfaketime; it must not be loaded with RTLD_DEEPBIND or dlmopen, and must not look up a clock function in the \
-         C library or the vDSO itself",
+        "which bypasses libfaketime; it must not be loaded with RTLD_DEEPBIND or dlmopen, use ntp_gettime, or look up a clock function \
+         in the C library or the vDSO itself",
     )
 }
 
@@ -160,4 +195,16 @@ fn clock_functions(file: impl Read + Seek) -> Option<Vec<u64>> {
     let clocks = defined.filter(|it| names.get(it.st_name as usize).is_ok_and(is_clock));
     let positions = BTreeSet::from_iter(clocks.filter_map(|it| it.st_value.checked_sub(start)));
     Some(Vec::from_iter(positions))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_library_is_searched_at_once_and_again() {
+        let mut watch = ProcessWatch::default();
+        let due = (0..20).filter(|at| watch.count(Some(if *at < 11 { 100 } else { 104 })));
+        assert_eq!(Vec::from_iter(due), [0, 1, 8, 11, 12, 19]);
+    }
 }

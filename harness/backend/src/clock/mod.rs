@@ -19,6 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use bindings::ProcessWatch;
 use firedrill_core::base::lock;
 pub use library::{LibraryMissing, library};
 pub(crate) use offsets::remove_offsets_of;
@@ -65,18 +66,14 @@ pub trait WallClocks: Send + Sync {
     /// Fails if the node has no clock of its own or a server's memory may not be read.
     fn was_read(&self, node: &str, pids: &[u32], watch: &mut ClockWatch) -> Result<bool, BackendError>;
 
-    /// Describes the first of `pids`, the processes of `node`, that cannot see its clock offset. Blocks briefly.
+    /// Describes why process `pid` of `node`, or some code in it, cannot see its clock offset. Returns `None` if it can. Blocks briefly.
+    ///
+    /// The search for such code reads megabytes of memory. It runs with a new `watch`, when the process has loaded a library, and at every
+    /// eighth call.
     ///
     /// # Errors
     /// Fails if the node has no clock of its own.
-    fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError>;
-
-    /// Describes the first of `pids`, the processes of `node`, in which some code bypasses the shifted clock. This reads megabytes of each
-    /// process's memory, so it should be called less often than [`unaffected`](Self::unaffected).
-    ///
-    /// # Errors
-    /// Fails if the node has no clock of its own.
-    fn bypassed(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError>;
+    fn unaffected(&self, node: &str, pid: u32, watch: &mut ProcessWatch) -> Result<Option<String>, BackendError>;
 }
 
 /// Wall clocks that libfaketime shifts.
@@ -210,17 +207,11 @@ impl WallClocks for FakeTime {
         Ok(is_confirmed)
     }
 
-    fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
+    fn unaffected(&self, node: &str, pid: u32, watch: &mut ProcessWatch) -> Result<Option<String>, BackendError> {
         let (file, disk) = self.with(node, |clock| Ok((clock.file.clone(), clock.disk.clone())))?;
-        let library = self.library();
-        let unaffected = |pid: &u32| program::unaffected(*pid, &library, &file, disk.as_deref());
-        Ok(pids.iter().find_map(unaffected))
-    }
-
-    fn bypassed(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
-        let (disk, library) = (self.with(node, |clock| Ok(clock.disk.clone()))?, self.library());
-        let bypass = |pid: &u32| bindings::bypass(*pid, &library, disk.as_deref());
-        Ok(pids.iter().find_map(bypass))
+        let (library, disk) = (self.library(), disk.as_deref());
+        let search = || watch.is_due(pid).then(|| bindings::bypass(pid, &library, disk))?;
+        Ok(program::unaffected(pid, &library, &file, disk).or_else(search))
     }
 }
 

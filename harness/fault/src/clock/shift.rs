@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use firedrill_backend::{
     Backend, BackendError,
-    clock::{ClockWatch, WallClocks},
+    clock::{ClockWatch, ProcessWatch},
 };
 use firedrill_core::{base::virtual_time, history::HarnessKind};
 
@@ -13,8 +13,6 @@ use crate::prelude::*;
 
 /// A new process is inspected at each of this many checks, and then once in this many, because it may start another program.
 const INSPECTIONS: u32 = 5;
-/// The search for code that bypasses the shifted clock costs more. It runs at the first and last of those checks, and once in this many.
-const SEARCH_PERIOD: u32 = 40;
 /// Interval between two checks of a node's processes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -39,7 +37,8 @@ pub(super) async fn inspect(fault: &FaultContext) -> Result<(), BoxError> {
         let (backend, name) = (Arc::clone(&fault.nodes().backend), node.clone());
         let inspect = move || {
             let (clocks, pids) = (backend.wall_clocks()?, backend.pids()?.pids(&name)?);
-            find_unshifted(clocks, &name, &pids, &pids)
+            let unaffected = |pid| clocks.unaffected(&name, pid, &mut ProcessWatch::default()).transpose();
+            pids.into_iter().find_map(unaffected).transpose()
         };
         match virtual_time::blocking(inspect).await? {
             Ok(None) | Err(BackendError::NotRunning { .. }) => {}
@@ -48,19 +47,6 @@ pub(super) async fn inspect(fault: &FaultContext) -> Result<(), BoxError> {
         }
     }
     Ok(())
-}
-
-/// Describes a process among `inspected` that cannot see the offset, or else one among `searched` in which some code cannot.
-fn find_unshifted(
-    clocks: &dyn WallClocks,
-    node: &str,
-    inspected: &[u32],
-    searched: &[u32],
-) -> Result<Option<String>, BackendError> {
-    match clocks.unaffected(node, inspected)? {
-        None => clocks.bypassed(node, searched),
-        reason => Ok(reason),
-    }
 }
 
 /// Records and describes that a part of `node` runs on the real time. No real machine has two wall clocks, so the system is not
@@ -93,8 +79,8 @@ pub(super) struct Watch {
 #[derive(Default)]
 struct NodeWatch {
     clock: ClockWatch,
-    /// How many checks have seen each running process.
-    inspections: BTreeMap<u32, u32>,
+    /// How many checks have seen each running process, and what they saw.
+    processes: BTreeMap<u32, (u32, ProcessWatch)>,
 }
 
 impl Watch {
@@ -170,7 +156,7 @@ impl Watch {
     }
 }
 
-/// Returns whether the node has read its clock, and describes a process that cannot see the offset. The last check omits no process.
+/// Returns whether the node has read its clock, and describes a process that cannot see the offset.
 async fn check(
     backend: &Arc<dyn Backend>,
     node: &str,
@@ -181,15 +167,16 @@ async fn check(
     let check = move || {
         let mut look = || {
             let (clocks, pids) = (backend.wall_clocks()?, backend.pids()?.pids(&node)?);
-            let count = |pid: &u32| (*pid, moved.inspections.get(pid).map_or(1, |it| it.saturating_add(1)));
-            moved.inspections = pids.iter().map(count).collect();
-            let due = |is_due: fn(u32) -> bool| {
-                let due = moved.inspections.iter().filter(|(_, count)| is_last || is_due(**count));
-                Vec::from_iter(due.map(|(pid, _)| *pid))
-            };
-            let inspected = due(|count| count <= INSPECTIONS || count.is_multiple_of(INSPECTIONS));
-            let searched = due(|count| count == 1 || count == INSPECTIONS || count.is_multiple_of(SEARCH_PERIOD));
-            let unaffected = find_unshifted(clocks, &node, &inspected, &searched)?;
+            // The last check takes each process for a new one, and so omits nothing.
+            moved.processes.retain(|pid, _| pids.contains(pid) && !is_last);
+            let mut unaffected = None;
+            for pid in &pids {
+                let (count, watch) = moved.processes.entry(*pid).or_default();
+                *count = count.saturating_add(1);
+                if unaffected.is_none() && (*count <= INSPECTIONS || count.is_multiple_of(INSPECTIONS)) {
+                    unaffected = clocks.unaffected(&node, *pid, watch)?;
+                }
+            }
             Ok((clocks.was_read(&node, &pids, &mut moved.clock)?, unaffected))
         };
         (look(), moved)

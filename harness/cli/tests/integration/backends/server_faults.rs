@@ -98,6 +98,7 @@ fn load_clock_function(how: &str) {
                 loaded
             }
             "global" => libc::dlsym(libc::RTLD_DEFAULT, c"clock_gettime".as_ptr()),
+            "ntp" => libc::dlsym(libc::RTLD_DEFAULT, c"ntp_gettimex".as_ptr()),
             "libc" => look_up(c"libc.so.6"),
             "vdso" => look_up(c"linux-vdso.so.1"),
             _ => unreachable!("{how}"),
@@ -386,6 +387,7 @@ pub(super) fn library_that_bypasses_libfaketime_is_inconclusive() {
         ("load-namespace", "libstdc++"),
         ("load-deleted", "plugin.so"),
         ("load-libc", "integration"),
+        ("load-ntp", "integration"),
         ("load-vdso", "integration"),
     ] {
         scenario(task, steps.clone()).expect(5, &[file, "which bypasses libfaketime"]);
