@@ -63,16 +63,16 @@ async fn worst_gap_covers_a_key_that_starves_within_the_normal_latency() {
 async fn worst_gap_covers_a_key_that_is_refused_while_the_others_are_slow() {
     for seed in 0..24 {
         let run = Run::of(Script::with_slow_neighbours(seed)).await;
-        let refused = run
-            .log
-            .served
-            .iter()
-            .filter(|it| it.key == Some(1) && it.acknowledged.is_none());
-        let refused = Vec::from_iter(refused.map(|it| it.arrived));
-        // Answers in flight may still arrive after the first refusal.
-        let at_least = refused[refused.len() - 1] - refused[0] - run.script.slowdown - run.script.service;
-        let (from, to) = run.script.faults[0].windows[0];
-        let at_most = to - from + run.script.slowdown + run.script.service;
+        let starvation = |key| {
+            let own = || run.log.served.iter().filter(move |it| it.key == Some(key));
+            let refused = own().find(|it| it.acknowledged.is_none())?.arrived;
+            // Answers in flight may still arrive after the first refusal.
+            let earlier = own().filter(|it| it.arrived < refused).filter_map(|it| it.acknowledged);
+            let next = own().filter(|it| it.arrived > refused).find_map(|it| it.acknowledged)?;
+            Some((next - earlier.fold(refused, f64::max), next - refused))
+        };
+        let longest = |a: (f64, f64), b: (f64, f64)| (a.0.max(b.0), a.1.max(b.1));
+        let (at_least, at_most) = (0..run.script.keys).filter_map(starvation).reduce(longest).unwrap();
         let measured = metric(&run, "worst_gap");
         assert!(
             measured.high() >= Some(at_least) && measured.low() <= Some(at_most),
