@@ -601,9 +601,9 @@ fn answers_in_flight_do_not_hand_a_starvation_over_to_a_later_fault() {
 /// The server holds all requests during the second fault, and then serves them in order or in batches. Or most clients give up.
 #[test]
 fn queue_of_a_later_faults_outage_does_not_count_for_the_first_fault() {
-    for shape in ["in order", "twice each", "batches", "timeouts"] {
+    for shape in ["in order", "repeated users", "batches", "timeouts"] {
         // The queue must drain within 2 s of the heal.
-        let heal = if shape == "twice each" { 13_000 } else { 10_500 };
+        let heal = if shape == "repeated users" { 13_000 } else { 10_500 };
         let mut events = run(&[(5000, 15_000), (6500, heal)], &[]);
         for event in &mut events {
             if let Event::Op(op) = event
@@ -613,9 +613,12 @@ fn queue_of_a_later_faults_outage_does_not_count_for_the_first_fault() {
                 op.session = if op.probe { op.session } else { 9000 + ms / 10 };
                 match (shape, ms) {
                     ("in order", 6500..11_500) => op.done = at(10_502 + (ms - 6500) / 5),
-                    ("twice each", 6500..14_400) => {
+                    ("repeated users", 6500..14_400) => {
                         op.done = at(10_502 + (ms - 6500) / 2);
-                        op.session = if op.probe { op.session } else { 9000 + ms / 10 % 350 };
+                        // Among users who send once, some send every 2 s.
+                        if !op.probe && ms % 50 < 20 {
+                            op.session = 8000 + ms / 10 % 200;
+                        }
                     }
                     ("batches", 6500..10_500) => op.done = at(10_502 + ms / 10 % 3 * 400),
                     ("timeouts", 9500..10_500) => op.done = at(10_502),
