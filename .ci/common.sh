@@ -51,7 +51,6 @@ install_tools() {
     strip:binutils python3:python3 chromium:chromium rsvg-convert:librsvg2-bin nginx:nginx-light; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
   done
-  compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libfaketime)
   command -v prometheus >/dev/null || missing+=(prometheus)
   python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
   if [ "${#missing[@]}" -gt 0 ]; then

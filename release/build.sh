@@ -70,7 +70,7 @@ Architecture: $(dpkg --print-architecture)
 Maintainer: $(git log -1 --format='%an <%ae>')
 Installed-Size: $(du -sk "$prefix" | cut -f1)
 Depends: libc6 (>= $glibc)
-Suggests: fuse3, libfaketime, python3-venv
+Suggests: fuse3, python3-venv
 Section: devel
 Priority: optional
 Description: chaos testing for replicated services

@@ -39,6 +39,7 @@ pub mod procfs;
 mod ready;
 mod registry;
 mod reply_drop;
+mod seccomp;
 mod shared;
 mod socket_owner;
 mod supervised;

@@ -31,7 +31,7 @@ use crate::{
     Backend, BackendError, ClientNamespace, Commands, Direction, Endpoint, ExecSpec, ExistingContainers, FuseDisks,
     Limits, LinkId, LinkRule, Links, Network, NodeLimits, NodeSignal, NodeSpec, Pids, Plane, ProbeResult, Ready,
     SignalEvidence, Started, TearDownReport, Traffic,
-    clock::{FakeTime, WallClocks},
+    clock::{ProcessClocks, WallClocks},
     disk::{DetachedDisk, DiskFaults},
     dns::NameServer,
 };
@@ -74,7 +74,7 @@ impl SharedBackend {
             Arc::new(SystemView {
                 shared: self.clone(),
                 system: system.to_owned(),
-                clocks: FakeTime::default(),
+                clocks: ProcessClocks::default(),
             }) as _
         })
     }
@@ -107,8 +107,8 @@ impl SharedBackend {
 struct SystemView {
     shared: SharedBackend,
     system: String,
-    /// Its own, because libfaketime must not be loaded into the nodes of other systems.
-    clocks: FakeTime,
+    /// Its own, because the clock library must not be loaded into the nodes of other systems.
+    clocks: ProcessClocks,
 }
 
 impl SystemView {

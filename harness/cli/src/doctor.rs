@@ -137,7 +137,7 @@ fn checks(dir: &Path) -> Vec<Check> {
     let compose =
         first_line("docker-compose", &["--version"]).or_else(|_| first_line("docker", &["compose", "version"]));
     let fuse = disk::available().map(|()| "per-node disks can be mounted".to_owned());
-    let faketime = backend::clock::library().map(|path| path.display().to_string());
+    let clocks = backend::clock::available().map(|()| "each node can have its own wall clock".to_owned());
     vec![
         check("system", Ok(system), Missing, ""),
         check(
@@ -170,8 +170,8 @@ fn checks(dir: &Path) -> Vec<Check> {
             "required for `disk:` in a command system, which simulates power loss and disk faults",
         ),
         check(
-            "libfaketime",
-            faketime.map_err(|why| why.to_string()),
+            "clocks",
+            clocks.map_err(|why| why.to_string()),
             Optional,
             "required for `clock_skew` and `clock_jump`",
         ),

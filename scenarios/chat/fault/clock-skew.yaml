@@ -1,5 +1,4 @@
 # yaml-language-server: $schema=../../scenario.schema.json
-# Needs libfaketime (Debian and Ubuntu: apt-get install libfaketime).
 version: 2
 name: clock-skew
 description: Clients do not notice that a leader's wall clock is wrong, or that it jumps forwards and back.

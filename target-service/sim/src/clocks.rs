@@ -11,7 +11,7 @@ use std::{
 
 use firedrill_backend::{
     BackendError,
-    clock::{ClockWatch, ProcessWatch, WallClocks},
+    clock::{ClockWatch, WallClocks},
 };
 use firedrill_core::base::lock;
 use tokio::time::Instant;
@@ -73,7 +73,7 @@ impl WallClocks for SimClocks {
         "the simulated clock"
     }
 
-    fn enable(&self, _: &Path, _: &str) -> Result<(), BackendError> {
+    fn enable(&self, _: &Path) -> Result<(), BackendError> {
         Ok(())
     }
 
@@ -93,7 +93,7 @@ impl WallClocks for SimClocks {
         Ok(self.of(node).was_read.load(Relaxed))
     }
 
-    fn unaffected(&self, _: &str, _: u32, _: &mut ProcessWatch) -> Result<Option<String>, BackendError> {
+    fn unaffected(&self, _: &str, _: &[u32]) -> Result<Option<String>, BackendError> {
         Ok(None)
     }
 }

@@ -1,12 +1,20 @@
-//! Shifts the wall clocks of nodes that run as host processes, by preloading libfaketime.
+//! Shifts the wall clocks of nodes that run as host processes. Monotonic clocks are not affected.
 //!
-//! The library reads a node's offset from a file on every call for the wall-clock time. A new offset therefore applies
-//! at once, and a read of the file by the node's server is evidence that it saw the offset. Monotonic clocks are not
-//! affected.
+//! - `preload`: the library that each process of a node loads. It adds the node's offset to each read of the wall clock.
+//! - `library`: a node's copy of that library, through which the harness sets the offset and learns which process has read it.
+//! - `guard`: the check of system calls that would give a process the real time.
+//! - `program` and `readers`: the inspection of a node's processes.
 
-mod bindings;
+mod guard;
 mod library;
-mod offsets;
+mod preload {
+    pub(super) mod layout;
+    // Only for rustfmt. build.rs compiles the library.
+    #[cfg(false)]
+    mod deadlines;
+    #[cfg(false)]
+    mod lib;
+}
 mod program;
 mod readers;
 
@@ -15,20 +23,20 @@ use std::{
     fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::{Mutex, OnceLock},
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, Instant},
 };
 
-pub use bindings::ProcessWatch;
 use firedrill_core::base::lock;
-pub use library::{LibraryMissing, library};
-pub(crate) use offsets::remove_offsets_of;
+pub(crate) use guard::RealTimeGuard;
+use library::Library;
+pub use library::{Unavailable, available};
 pub use program::unsupported;
 
 use crate::{BackendError, NodeSpec};
 
-/// File name of the library in the clocks' directory.
-const LIBRARY: &str = "libfaketime.so";
+/// The environment variable that tells a node's supervisor the path of the node's library.
+const LIBRARY_VARIABLE: &str = "FIREDRILL_CLOCK_LIBRARY";
 /// How long a worker's later process has for its first read of the clock.
 const LATE_READ_MAX: Duration = Duration::from_secs(1);
 
@@ -38,22 +46,21 @@ pub trait WallClocks: Send + Sync {
     fn mechanism(&self) -> &'static str;
 
     /// Gives each node that starts from now on its own clock. `dir` is created and must be private to this backend.
-    /// Files outside `dir` are marked with the id of the `run`, for the sweep.
     ///
     /// # Errors
-    /// Fails if a required library is not installed or `dir` is unusable.
-    fn enable(&self, dir: &Path, run: &str) -> Result<(), BackendError>;
+    /// Fails if `dir` is unusable.
+    fn enable(&self, dir: &Path) -> Result<(), BackendError>;
 
     /// Sets the offset that fault `id` adds to the clock of `node`, in milliseconds. It persists across restarts.
     ///
     /// # Errors
-    /// Fails if the node has no clock of its own or its offset file cannot be written.
+    /// Fails if the node has no clock of its own or its library cannot be written.
     fn set(&self, node: &str, id: &str, offset_ms: i64) -> Result<(), BackendError>;
 
     /// Removes the offset of fault `id` from the clock of `node`, if it has one.
     ///
     /// # Errors
-    /// Fails if the offset file cannot be written.
+    /// Fails if the node's library cannot be written.
     fn clear(&self, node: &str, id: &str) -> Result<(), BackendError>;
 
     /// Returns whether a server among `pids`, the processes of `node`, has read its wall clock since an earlier call with
@@ -66,30 +73,28 @@ pub trait WallClocks: Send + Sync {
     /// Fails if the node has no clock of its own or a server's memory may not be read.
     fn was_read(&self, node: &str, pids: &[u32], watch: &mut ClockWatch) -> Result<bool, BackendError>;
 
-    /// Describes why process `pid` of `node`, or some code in it, cannot see its clock offset. Returns `None` if it can. Blocks briefly.
-    ///
-    /// The search for such code reads megabytes of memory. It runs with a new `watch`, when the process has loaded a library, and at every
-    /// eighth call.
+    /// Describes why one of `pids`, which are processes of `node`, cannot see the node's offset. Also describes any earlier use of the
+    /// real time while the node had an offset, even by a process that has exited. Returns `None` if there is neither. Blocks briefly.
     ///
     /// # Errors
     /// Fails if the node has no clock of its own.
-    fn unaffected(&self, node: &str, pid: u32, watch: &mut ProcessWatch) -> Result<Option<String>, BackendError>;
+    fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError>;
 }
 
-/// Wall clocks that libfaketime shifts.
+/// Wall clocks that a preloaded library shifts.
 #[derive(Debug, Default)]
-pub(crate) struct FakeTime {
-    /// The library and the directory of the offset files. Unset unless clock faults are enabled.
-    files: OnceLock<(PathBuf, offsets::Directory)>,
+pub(crate) struct ProcessClocks {
+    /// The directory of the nodes' libraries. Unset unless clock faults are enabled.
+    dir: OnceLock<PathBuf>,
     nodes: Mutex<BTreeMap<String, NodeClock>>,
 }
 
 #[derive(Debug)]
 struct NodeClock {
-    file: PathBuf,
+    library: Arc<Library>,
     disk: Option<PathBuf>,
     ports: Vec<u16>,
-    /// How many times the file has been written.
+    /// How many times the offset has been written.
     version: u32,
     /// The offset of each fault, in milliseconds.
     offsets: BTreeMap<String, i64>,
@@ -108,30 +113,23 @@ pub struct ClockWatch {
 
 #[derive(Debug)]
 struct Server {
-    /// The first version of the offset file that counts as evidence.
+    /// The first version of the offset that counts as evidence.
     first_version: u32,
     has_read: bool,
-    /// The program that it ran when that version was written, if the library had started in it.
-    program: Option<Vec<u8>>,
     /// When it was first seen with a socket.
     seen: Instant,
 }
 
-impl WallClocks for FakeTime {
+impl WallClocks for ProcessClocks {
     fn mechanism(&self) -> &'static str {
-        "libfaketime"
+        "the shifted clock"
     }
 
-    fn enable(&self, dir: &Path, run: &str) -> Result<(), BackendError> {
-        let install = || {
-            fs::create_dir_all(dir)?;
-            // The kernel reports mapped files by their canonical path.
-            let dir = dir.canonicalize()?;
-            library::install(&dir.join(LIBRARY))?;
-            Ok((dir.join(LIBRARY), offsets::Directory::new(dir, run)?))
-        };
-        let files = install().map_err(BackendError::os(&format!("install libfaketime in {}", dir.display())))?;
-        self.files.get_or_init(|| files);
+    fn enable(&self, dir: &Path) -> Result<(), BackendError> {
+        // Nodes run in other directories.
+        let created = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        let dir = created.map_err(BackendError::os(&format!("create {}", dir.display())))?;
+        self.dir.get_or_init(|| dir);
         Ok(())
     }
 
@@ -154,33 +152,15 @@ impl WallClocks for FakeTime {
     }
 
     fn was_read(&self, node: &str, pids: &[u32], watch: &mut ClockWatch) -> Result<bool, BackendError> {
-        let ports = self.with(node, |clock| Ok(clock.ports.clone()))?;
+        let (ports, library) = self.with(node, |clock| Ok((clock.ports.clone(), Arc::clone(&clock.library))))?;
         if watch.was_confirmed && !ports.is_empty() {
             return Ok(true);
         }
         watch.servers.retain(|pid, _| pids.contains(pid));
-        let version_read = |pid| {
-            let version = readers::version_read(pid, &self.library());
-            version.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))
-        };
-        // The library also reads the file when a program starts, so only a version that is written after that counts.
-        let start_watching = |pid, seen| {
-            let program = readers::program_of(pid);
-            let has_started = version_read(pid)?.is_some();
-            Ok::<_, BackendError>(Server {
-                first_version: self.with(node, |clock| clock.write().map(|()| clock.version))?,
-                has_read: false,
-                program: program.filter(|_| has_started),
-                seen,
-            })
-        };
         for (pid, server) in watch.servers.iter_mut().filter(|(_, it)| !it.has_read) {
-            let version = version_read(*pid)?;
-            if server.program.is_some() && server.program == readers::program_of(*pid) {
-                server.has_read = version >= Some(server.first_version);
-            } else {
-                *server = start_watching(*pid, server.seen)?;
-            }
+            let state = library.state_in(program::live_thread(*pid));
+            let state = state.map_err(BackendError::os(&format!("inspect the clock of node `{node}`")))?;
+            server.has_read = state.is_some_and(|it| it.version_read >= server.first_version);
         }
         let new = pids.iter().copied().filter(|pid| !watch.servers.contains_key(pid));
         let new: Vec<u32> = new.filter(|pid| readers::serves(*pid, &ports)).collect();
@@ -201,68 +181,60 @@ impl WallClocks for FakeTime {
                 clippy::disallowed_methods,
                 reason = "these are processes of the host, which no simulation has"
             )]
-            let now = Instant::now();
-            watch.servers.insert(pid, start_watching(pid, now)?);
+            let server = Server {
+                // A child inherits the version that its parent has read, so only a newer one counts.
+                first_version: self.with(node, |clock| clock.write().map(|()| clock.version))?,
+                has_read: false,
+                seen: Instant::now(),
+            };
+            watch.servers.insert(pid, server);
         }
         Ok(is_confirmed)
     }
 
-    fn unaffected(&self, node: &str, pid: u32, watch: &mut ProcessWatch) -> Result<Option<String>, BackendError> {
-        let (file, disk) = self.with(node, |clock| Ok((clock.file.clone(), clock.disk.clone())))?;
-        let (library, disk) = (self.library(), disk.as_deref());
-        let search = || watch.is_due(pid).then(|| bindings::bypass(pid, &library, disk))?;
-        Ok(program::unaffected(pid, &library, &file, disk).or_else(search))
+    fn unaffected(&self, node: &str, pids: &[u32]) -> Result<Option<String>, BackendError> {
+        let (library, disk) = self.with(node, |clock| Ok((Arc::clone(&clock.library), clock.disk.clone())))?;
+        let running = |pid: &u32| program::unaffected(*pid, &library, disk.as_deref());
+        let earlier = || guard::reported(&library.path).unwrap_or_else(|error| Some(error.to_string()));
+        Ok(pids.iter().find_map(running).or_else(earlier))
     }
 }
 
-impl FakeTime {
+impl ProcessClocks {
     /// Returns `node` with the environment that gives it its own clock, if clock faults are enabled.
     pub(crate) fn preload(&self, node: &NodeSpec) -> Result<NodeSpec, BackendError> {
         let mut node = node.clone();
-        let Some((library, offsets)) = self.files.get() else {
+        let Some(dir) = self.dir.get() else {
             return Ok(node);
         };
-        let file = offsets.file_of(&node.name);
+        let path = dir.join(format!("{}.so", node.name));
         let mut nodes = lock(&self.nodes);
         if !nodes.contains_key(&node.name) {
-            let mut clock = NodeClock {
-                file: file.clone(),
+            let library = Library::install(&path).map_err(BackendError::os(&format!("write {}", path.display())))?;
+            let clock = NodeClock {
+                library: Arc::new(library),
                 disk: node.disk.as_ref().map(|disk| disk.mount.clone()),
                 ports: node.listens.iter().map(SocketAddr::port).collect(),
                 version: 0,
                 offsets: BTreeMap::new(),
             };
-            clock
-                .write()
-                .map_err(BackendError::os(&format!("write {}", file.display())))?;
             nodes.insert(node.name.clone(), clock);
         }
-        let others = node
-            .env
-            .remove("LD_PRELOAD")
-            .or_else(|| std::env::var("LD_PRELOAD").ok());
-        // Otherwise a library's bypass would show only after its first call, perhaps in a child that exits at once.
+        let others = node.env.remove("LD_PRELOAD");
+        let others = others.or_else(|| std::env::var("LD_PRELOAD").ok()).unwrap_or_default();
+        // A sanitizer's library must come first.
+        let preload = format!("{others} {}", path.display());
         node.env
-            .entry("LD_BIND_NOW".to_owned())
-            .or_insert_with(|| "1".to_owned());
-        let preload = format!("{} {}", library.display(), others.unwrap_or_default());
-        let file = file.to_string_lossy();
-        let own = [("LD_PRELOAD", preload.trim_end()), (library::FILE_VARIABLE, &*file)];
-        let settings = own.into_iter().chain(library::SETTINGS);
-        node.env
-            .extend(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            .insert("LD_PRELOAD".to_owned(), preload.trim_start().to_owned());
+        node.env.insert(LIBRARY_VARIABLE.to_owned(), path.display().to_string());
         Ok(node)
-    }
-
-    fn library(&self) -> PathBuf {
-        self.files.get().map(|(library, _)| library.clone()).unwrap_or_default()
     }
 
     fn with<T>(&self, node: &str, action: impl FnOnce(&mut NodeClock) -> io::Result<T>) -> Result<T, BackendError> {
         let mut nodes = lock(&self.nodes);
         let clock = nodes.get_mut(node).ok_or_else(|| {
             BackendError::Limit(format!(
-                "node `{node}` was started without libfaketime; a clock fault must be in the scenario's `steps`"
+                "node `{node}` was started without a clock of its own; a clock fault must be in the scenario's `steps`"
             ))
         })?;
         action(clock).map_err(BackendError::os(&format!("set the clock of node `{node}`")))
@@ -270,12 +242,10 @@ impl FakeTime {
 }
 
 impl NodeClock {
-    /// Writes the sum of the offsets, in seconds, as a new version.
+    /// Writes the sum of the offsets as a new version.
     fn write(&mut self) -> io::Result<()> {
         self.version += 1;
-        let suffix = readers::suffix(self.version);
-        let ms: i64 = self.offsets.values().sum();
-        let (sign, ms) = (if ms < 0 { '-' } else { '+' }, ms.unsigned_abs());
-        offsets::write(&self.file, &format!("{sign}{}.{:03}{suffix}\n", ms / 1000, ms % 1000))
+        let offset_ms: i64 = self.offsets.values().sum();
+        self.library.set(offset_ms.saturating_mul(1_000_000), self.version)
     }
 }

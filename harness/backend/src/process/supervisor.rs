@@ -24,11 +24,12 @@ use nix::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    clock::RealTimeGuard,
     disk::syncfs,
     helper::{Channel, Context as _, HELPER, Helper, helper},
     namespace::{self, NodeEntry},
     node::Exit,
-    procfs,
+    procfs, seccomp,
 };
 
 pub(super) static SUPERVISOR: Helper = helper!("node-supervisor", main);
@@ -118,17 +119,19 @@ fn start(channel: &Channel, launch: &Launch) -> io::Result<Pid> {
     command.args(&launch.args).env_remove(HELPER).envs(&launch.env);
     command.current_dir(&launch.dir).stdin(Stdio::null()).process_group(0);
     let channel = channel.try_clone()?;
-    let ((from_child, to_parent), has_disk) = (Channel::pair()?, launch.disk.is_some());
+    let (from_child, to_parent) = Channel::pair()?;
+    let (disk, guard) = (launch.disk.clone(), RealTimeGuard::of(&launch.env)?);
+    let mut rules = Vec::from_iter(disk.iter().flat_map(|_| syncfs::rules()));
+    rules.extend(guard.iter().flat_map(|_| RealTimeGuard::rules()));
     // SAFETY: a helper has one thread at this point, so the child may allocate.
     unsafe {
         command.pre_exec(move || {
             let pid = procfs::own_host_pid()?;
             channel.send(&Report::Forked { supervisor, pid })?;
             lower_priority(NICE);
-            let warn =
-                |error| eprintln!("firedrill: seccomp is unavailable ({error}), so sync and syncfs persist nothing");
-            let listener = has_disk.then(syncfs::intercept).and_then(|it| it.map_err(warn).ok());
-            to_parent.send_with(&(), listener.map(Into::into).as_slice())?;
+            let listener = (!rules.is_empty()).then(|| seccomp::intercept(&rules)).transpose();
+            let refusal = listener.as_ref().err().map(Errno::to_string);
+            to_parent.send_with(&refusal, listener.ok().flatten().map(Into::into).as_slice())?;
             prctl::set_pdeathsig(Signal::SIGKILL)?;
             if isolated { namespace::mount_proc() } else { Ok(()) }
         });
@@ -136,8 +139,21 @@ fn start(channel: &Channel, launch: &Launch) -> io::Result<Pid> {
     let first = Pid::from_raw(command.spawn()?.id().cast_signed());
     // Closes the child's end, in case it was killed before it sent anything.
     drop(command);
-    if let Some((listener, mount)) = from_child.receive_with::<()>()?.1.pop().zip(launch.disk.clone()) {
-        std::thread::Builder::new().spawn(move || syncfs::forward(&listener.into(), mount.as_ref()))?;
+    let (refusal, mut listeners) = from_child.receive_with::<Option<String>>()?;
+    if let Some(error) = refusal {
+        if disk.is_some() {
+            eprintln!("firedrill: seccomp is unavailable ({error}), so sync and syncfs persist nothing");
+        }
+        if let Some(guard) = &guard {
+            guard.report_no_filter(&error)?;
+        }
+    }
+    if let Some(listener) = listeners.pop() {
+        let handle = move |call: &_| {
+            guard.iter().for_each(|guard| guard.check(call));
+            disk.iter().try_for_each(|mount| syncfs::forward(call, mount.as_ref()))
+        };
+        std::thread::Builder::new().spawn(move || seccomp::serve(&listener.into(), handle))?;
     }
     Ok(first)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use firedrill_core::base::RunClock;
 
 use crate::{
-    clock, disk,
+    disk,
     pidfd::PidFd,
     procfs::{self, ProcessId},
 };
@@ -43,7 +43,6 @@ pub(super) async fn clean_up_run(run: &str, system: Option<&str>, clock: RunCloc
         .collect();
     if system.is_none() {
         left.extend(unmount_run_disks(run));
-        left.extend(clock::remove_offsets_of(run));
     }
     (killed, left)
 }
@@ -65,19 +64,4 @@ async fn kill_marked(run: &str, process: ProcessId, clock: RunClock) -> bool {
         return false;
     }
     pidfd.kill().is_ok() && pidfd.exited(clock, EXIT_TIMEOUT).await
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn clock_offsets_are_removed_only_with_the_whole_run() {
-        let run = format!("sweep-{}", std::process::id());
-        let offsets = tempfile::TempDir::with_prefix_in(format!("firedrill-clocks-{run}."), "/dev/shm").unwrap();
-        for (system, is_kept) in [(Some("one"), true), (None, false)] {
-            assert_eq!(clean_up_run(&run, system, RunClock::start()).await, (vec![], vec![]));
-            assert_eq!(offsets.path().exists(), is_kept, "{system:?}");
-        }
-    }
 }

@@ -64,8 +64,7 @@ pub(crate) enum Need {
     Etcd,
     Redis,
     Fuse,
-    Faketime,
-    Perl,
+    Clocks,
     Namespaces,
 }
 
@@ -100,9 +99,8 @@ impl Need {
             Self::Filters => (backend::find("existing").unwrap().missing_for_links)(),
             Self::Etcd => program("etcd").or_else(|| program("etcdctl")),
             Self::Redis => program("redis-server"),
-            Self::Perl => program("perl"),
             Self::Fuse => backend::disk::available().err().map(|error| error.to_string()),
-            Self::Faketime => backend::clock::library().err().map(|error| error.to_string()),
+            Self::Clocks => backend::clock::available().err().map(|error| error.to_string()),
             Self::Namespaces => backend::process::namespaces_unavailable().map(str::to_owned),
         }
     }

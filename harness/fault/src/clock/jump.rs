@@ -26,7 +26,7 @@ impl FaultKind for ClockJump {
         name: "clock_jump",
         group: FaultGroup::Clock,
         summary: "steps the wall clock of nodes forwards or backwards and leaves it there",
-        evidence: "every process of the node has loaded libfaketime, and its server reads the shifted clock within 5 s",
+        evidence: "no process of the node uses the real time, and its server reads the shifted clock within 5 s",
         example: "clock_jump: { target: all, offset: +1h }",
         needs: &[Capability::WALL_CLOCK],
         heals: false,

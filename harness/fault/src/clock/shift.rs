@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use firedrill_backend::{
-    Backend, BackendError,
-    clock::{ClockWatch, ProcessWatch},
-};
+use firedrill_backend::{Backend, BackendError, clock::ClockWatch};
 use firedrill_core::{base::virtual_time, history::HarnessKind};
 
 use super::offset::ClockOffset;
@@ -31,22 +28,26 @@ pub(super) async fn shift(fault: &FaultContext, offset: ClockOffset) -> Result<E
         .into())
 }
 
-/// Fails if a process of a running target cannot see its node's clock offset.
+/// Fails if a process of a target cannot see its node's clock offset, or has used the real time.
 pub(super) async fn inspect(fault: &FaultContext) -> Result<(), BoxError> {
     for node in fault.targets() {
         let (backend, name) = (Arc::clone(&fault.nodes().backend), node.clone());
-        let inspect = move || {
-            let (clocks, pids) = (backend.wall_clocks()?, backend.pids()?.pids(&name)?);
-            let unaffected = |pid| clocks.unaffected(&name, pid, &mut ProcessWatch::default()).transpose();
-            pids.into_iter().find_map(unaffected).transpose()
-        };
+        let inspect = move || backend.wall_clocks()?.unaffected(&name, &pids_of(&*backend, &name)?);
         match virtual_time::blocking(inspect).await? {
-            Ok(None) | Err(BackendError::NotRunning { .. }) => {}
+            Ok(None) => {}
             Ok(Some(reason)) => return Err(record_unshifted(fault, node, &reason).into()),
             Err(error) => return Err(error.into()),
         }
     }
     Ok(())
+}
+
+/// Returns the processes of `node`. A node that is down has none.
+fn pids_of(backend: &dyn Backend, node: &str) -> Result<Vec<u32>, BackendError> {
+    match backend.pids()?.pids(node) {
+        Err(BackendError::NotRunning { .. }) => Ok(Vec::new()),
+        pids => pids,
+    }
 }
 
 /// Records and describes that a part of `node` runs on the real time. No real machine has two wall clocks, so the system is not
@@ -79,8 +80,8 @@ pub(super) struct Watch {
 #[derive(Default)]
 struct NodeWatch {
     clock: ClockWatch,
-    /// How many checks have seen each running process, and what they saw.
-    processes: BTreeMap<u32, (u32, ProcessWatch)>,
+    /// How many checks have seen each running process.
+    checks: BTreeMap<u32, u32>,
 }
 
 impl Watch {
@@ -113,8 +114,9 @@ impl Watch {
                 match check(backend, node, self.nodes.entry(node.clone()).or_default(), ended).await {
                     Ok((was_read, unaffected)) => {
                         match was_read {
-                            true => drop(self.unread.remove(node)),
-                            false => drop(self.unread.entry(node.clone()).or_default()),
+                            Some(true) => drop(self.unread.remove(node)),
+                            Some(false) => drop(self.unread.entry(node.clone()).or_default()),
+                            None => {}
                         }
                         if let Some(reason) = unaffected.filter(|_| self.is_complete) {
                             let problem = record_unshifted(&fault, node, &reason);
@@ -122,7 +124,6 @@ impl Watch {
                             self.is_complete = false;
                         }
                     }
-                    Err(BackendError::NotRunning { .. }) => {}
                     Err(error) => drop(self.unread.insert(node.clone(), Some(error))),
                 }
             }
@@ -144,7 +145,7 @@ impl Watch {
                 None => return format!("{node} read the shifted clock"),
                 Some(Some(error)) => format!("may have had no effect on {node}: {error}"),
                 Some(None) => format!(
-                    "had no effect on {node}, which did not read its wall clock through the C library in a process \
+                    "had no effect on {node}, which did not read its wall clock in a process \
                      that serves its ports (on a worker, in its first process, which needs a network socket, and in \
                      each other process that has one)"
                 ),
@@ -156,28 +157,30 @@ impl Watch {
     }
 }
 
-/// Returns whether the node has read its clock, and describes a process that cannot see the offset.
+/// Returns whether the node has read its clock, unless it is down. Also describes a process that cannot see the offset.
 async fn check(
     backend: &Arc<dyn Backend>,
     node: &str,
     watch: &mut NodeWatch,
     is_last: bool,
-) -> Result<(bool, Option<String>), BackendError> {
+) -> Result<(Option<bool>, Option<String>), BackendError> {
     let (backend, node, mut moved) = (Arc::clone(backend), node.to_owned(), std::mem::take(watch));
     let check = move || {
         let mut look = || {
-            let (clocks, pids) = (backend.wall_clocks()?, backend.pids()?.pids(&node)?);
+            let clocks = backend.wall_clocks()?;
+            let pids = match backend.pids()?.pids(&node) {
+                Err(BackendError::NotRunning { .. }) => return Ok((None, clocks.unaffected(&node, &[])?)),
+                pids => pids?,
+            };
             // The last check takes each process for a new one, and so omits nothing.
-            moved.processes.retain(|pid, _| pids.contains(pid) && !is_last);
-            let mut unaffected = None;
-            for pid in &pids {
-                let (count, watch) = moved.processes.entry(*pid).or_default();
+            moved.checks.retain(|pid, _| pids.contains(pid) && !is_last);
+            let is_due = |pid: &u32| {
+                let count = moved.checks.entry(*pid).or_default();
                 *count = count.saturating_add(1);
-                if unaffected.is_none() && (*count <= INSPECTIONS || count.is_multiple_of(INSPECTIONS)) {
-                    unaffected = clocks.unaffected(&node, *pid, watch)?;
-                }
-            }
-            Ok((clocks.was_read(&node, &pids, &mut moved.clock)?, unaffected))
+                *count <= INSPECTIONS || count.is_multiple_of(INSPECTIONS)
+            };
+            let unaffected = clocks.unaffected(&node, &Vec::from_iter(pids.iter().copied().filter(is_due)))?;
+            Ok((Some(clocks.was_read(&node, &pids, &mut moved.clock)?), unaffected))
         };
         (look(), moved)
     };

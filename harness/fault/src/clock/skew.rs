@@ -22,7 +22,7 @@ impl FaultKind for ClockSkew {
         name: "clock_skew",
         group: FaultGroup::Clock,
         summary: "sets the wall clock of nodes ahead or behind; the heal corrects it",
-        evidence: "every process of the node has loaded libfaketime, and its server reads the shifted clock before the heal",
+        evidence: "no process of the node uses the real time, and its server reads the shifted clock before the heal",
         example: "clock_skew: { target: leader, offset: -5m }",
         needs: &[Capability::WALL_CLOCK],
         heals: true,

@@ -96,9 +96,7 @@ impl Deployment {
         let network = network.filter(|it| it.backend().view(&spec.name).is_some());
         let backend = backend_of(spec, plan, &context, network).await?;
         if plan::shifts_clocks(plan, &spec.name) {
-            backend
-                .wall_clocks()?
-                .enable(&dir.join(".clocks"), context.journal.run())?;
+            backend.wall_clocks()?.enable(&dir.join(".clocks"))?;
         }
         let latest_processes = LatestProcesses::default();
         let processes = tokio::spawn(record_processes(

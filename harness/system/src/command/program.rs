@@ -105,7 +105,7 @@ pub fn missing_for_clock_faults(spec: &SystemSpec) -> Option<String> {
         let executed: Option<Vec<String>> = exec_targets(command).into_iter().map(describe).collect();
         describe(command.command.first()?).or_else(|| executed?.into_iter().next())
     };
-    let reason = unsupported().or_else(|| Some(backend::clock::library().err()?.to_string()))?;
+    let reason = unsupported().or_else(|| Some(backend::clock::available().err()?.to_string()))?;
     Some(format!(
         "the clocks of system `{}` cannot be shifted: {reason}",
         spec.name

@@ -273,7 +273,7 @@ pub(super) fn clock_skew_counts_on_a_worker_with_a_socket() {
     let later_socket = "end=$((EPOCHSECONDS + 1800))
         (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.6; exec 4<>/dev/udp/127.0.0.1/9; exec sleep 100) &
         exec 3<>/dev/udp/127.0.0.1/9";
-    // The library reads the offset when this child starts its last program, which itself never reads the clock.
+    // The start of a program is not a read of the clock.
     let late_exec = later_socket.replace("exec sleep 100", "exec sh -c 'sleep 0.4; exec sleep 100'");
     // Without a socket, the shell could be a wrapper around the real worker.
     for (connect, code, reason) in [
@@ -308,9 +308,9 @@ fn with_clock_reader(first: &str, steps: Value) -> Value {
 }
 
 pub(super) fn clock_faults_notice_a_brief_helper_without_the_library() {
-    // The helper runs in the middle of the fault, but not at its start or its heal.
+    // The helper runs once, for a millisecond, in the middle of the fault.
     let helper = "end=$((EPOCHSECONDS + 1800))
-        (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.6; env -i sleep 0.6) &
+        (until ((EPOCHSECONDS > end)); do sleep 0.05; done; sleep 0.6; env -i date) &
         exec 3<>/dev/udp/127.0.0.1/9";
     let shift = json!({ "target": "worker.n1", "offset": "1h" });
     for step in [
@@ -319,14 +319,14 @@ pub(super) fn clock_faults_notice_a_brief_helper_without_the_library() {
     ] {
         let mut scenario = with_clock_reader(helper, json!([step]));
         scenario["settle"] = json!({ "stable_for": "3s" });
-        assert_output(&run(&Bench::new(), &scenario), 5, &["has not loaded libfaketime"]);
+        assert_output(&run(&Bench::new(), &scenario), 5, &[super::server_faults::NOT_LOADED]);
     }
 }
 
 pub(super) fn clock_jump_is_checked_until_the_end_of_the_run() {
     for (late_process, code, reason) in [
         ("sleep 100", 0, None),
-        ("env -i sleep 100", 5, Some("has not loaded libfaketime")),
+        ("env -i sleep 100", 5, Some(super::server_faults::NOT_LOADED)),
         (
             "exec 4<>/dev/udp/127.0.0.1/9; exec sleep 100",
             5,

@@ -9,6 +9,7 @@ mod applications;
 mod attached;
 mod cli;
 mod client_hosts;
+mod clock_readers;
 mod closures;
 mod clusters;
 #[cfg(feature = "docker")]
@@ -195,19 +196,19 @@ pub(crate) fn tests() -> Vec<Test> {
         disk_faults_stall_and_stop_nodes_and_fill_holes,
         disk_faults_without_affected_calls_are_inconclusive,
         interrupted_run_leaves_no_mount);
-    add!([Faketime], server_faults:
+    add!([Clocks], server_faults:
         clock_faults_shift_only_the_wall_clock_of_their_target,
         clock_fault_that_the_server_does_not_see_is_inconclusive,
-        other_variables_of_libfaketime_do_not_override_the_offset,
-        library_that_bypasses_libfaketime_is_inconclusive,
+        every_way_to_the_clock_functions_sees_the_offset,
+        one_system_call_for_the_real_time_is_inconclusive,
+        wait_for_a_wall_clock_deadline_follows_each_step,
         process_without_its_main_thread_is_inspected_too,
         server_without_its_main_thread_can_read_the_shifted_clock,
-        server_that_clears_its_environment_after_a_jump_is_inconclusive);
-    add!([Faketime, Perl], server_faults: lost_clock_setting_is_noticed_behind_a_process_title);
-    add!([Faketime], applications: clock_skew_counts_on_a_worker_with_a_socket,
+        copy_of_the_clock_library_is_inconclusive);
+    add!([Clocks], applications: clock_skew_counts_on_a_worker_with_a_socket,
         clock_faults_notice_a_brief_helper_without_the_library,
         clock_jump_is_checked_until_the_end_of_the_run);
-    add!([Etcd, Faketime], server_faults: go_program_is_refused_or_inconclusive);
+    add!([Etcd, Clocks], server_faults: go_program_sees_the_offset);
     add!([], server_faults:
         crash_loop_and_repeated_kill_restart_the_node_each_time,
         unsupported_faults_are_refused_by_name);

@@ -1,17 +1,14 @@
 //! End-to-end tests of disk faults, clock faults and crash loops, checked against what the nodes log.
 
 use std::{
-    ffi::CStr,
     fs::{self, File},
     io::{self, Write as _},
     os::unix::fs::FileExt as _,
-    sync::atomic::{AtomicPtr, Ordering},
     time::Duration,
 };
 
 use firedrill::base::RunClock;
 use nix::{
-    libc,
     sys::{
         signal::Signal,
         statvfs::statvfs,
@@ -23,7 +20,8 @@ use nix::{
 use serde_json::{Value, json};
 
 use super::{
-    cli::{Run, Scenario, processes, signal, state_of},
+    cli::{Scenario, processes, signal, state_of},
+    clock_readers,
     roles::{print_line, program},
 };
 use crate::common::{Bench, assert_output, text};
@@ -32,6 +30,7 @@ use crate::common::{Bench, assert_output, text};
 const SLOW: Duration = Duration::from_millis(400);
 /// Threads of the task `parallel`, which each sync their own file. The disk has fewer FUSE threads.
 const SYNCERS: usize = 12;
+pub(super) const NOT_LOADED: &str = "has not loaded firedrill's clock library";
 
 /// Serves HTTP, and logs what happens when it does its task every 20 ms. `index` counts from 1.
 pub(super) fn serve(address: &str, index: &str, tasks: &str) {
@@ -47,10 +46,13 @@ pub(super) fn serve(address: &str, index: &str, tasks: &str) {
             }
         });
     }
-    let task = task.strip_prefix("load-").map_or(task, |how| {
-        load_clock_function(how);
-        "clock"
-    });
+    let reader = task.strip_prefix("read-").map(clock_readers::reader);
+    if let Some(how) = task.strip_prefix("real-").map(str::to_owned) {
+        std::thread::spawn(move || clock_readers::use_real_time_once(&how));
+    }
+    if task == "wait" {
+        clock_readers::wait_in_each_way();
+    }
     let sparse = (task == "sparse").then(|| File::create("disk/sparse").unwrap());
     sparse.iter().for_each(|file| file.set_len(1 << 28).unwrap());
     let mut blocks = 0..;
@@ -66,46 +68,16 @@ pub(super) fn serve(address: &str, index: &str, tasks: &str) {
             "statfs" => drop(statvfs("disk")),
             "fail-stop" if !use_disk() => std::process::exit(1),
             "clock" => print_line(&format!("clock {}", wall_minus_monotonic_ms())),
-            _ => {}
+            _ if task.starts_with("real-") || task == "wait" => drop(wall_minus_monotonic_ms()),
+            _ => reader.iter().for_each(|read| print_line(&format!("now {}", read()))),
         }
-        // libfaketime breaks these two kinds of sleep unless it is adapted.
+        // A clock fault must not change these two kinds of sleep.
         let soon = || clock_gettime(ClockId::CLOCK_MONOTONIC).unwrap() + TimeSpec::new(0, 10_000_000);
         clock_nanosleep(ClockId::CLOCK_MONOTONIC, ClockNanosleepFlags::TIMER_ABSTIME, &soon()).unwrap();
         let timer = TimerFd::new(timerfd::ClockId::CLOCK_MONOTONIC, TimerFlags::empty()).unwrap();
         let set = timer.set(Expiration::OneShot(soon()), TimerSetTimeFlags::TFD_TIMER_ABSTIME);
         set.and_then(|()| timer.wait()).unwrap();
     }
-}
-
-/// Loads a library that imports `clock_gettime`, or looks that function up, in the way that `how` names.
-fn load_clock_function(how: &str) {
-    // The address is kept behind 32 MiB of unused data.
-    static TABLE: [AtomicPtr<libc::c_void>; 4 << 20] = [const { AtomicPtr::new(std::ptr::null_mut()) }; _];
-    let (plugin, now) = (c"libstdc++.so.6".as_ptr(), libc::RTLD_NOW);
-    // SAFETY: these system libraries may be loaded at any time, and nothing in them is called.
-    let loaded = unsafe {
-        let look_up = |library: &CStr| libc::dlsym(libc::dlopen(library.as_ptr(), now), c"clock_gettime".as_ptr());
-        match how {
-            "plain" => libc::dlopen(plugin, now),
-            "deep" => libc::dlopen(plugin, now | libc::RTLD_DEEPBIND),
-            "lazy" => libc::dlopen(plugin, libc::RTLD_LAZY | libc::RTLD_DEEPBIND),
-            "namespace" => libc::dlmopen(libc::LM_ID_NEWLM, plugin, now),
-            "deleted" => {
-                let arch = std::env::consts::ARCH;
-                fs::copy(format!("/usr/lib/{arch}-linux-gnu/libstdc++.so.6"), "plugin.so").unwrap();
-                let loaded = libc::dlopen(c"./plugin.so".as_ptr(), now | libc::RTLD_DEEPBIND);
-                fs::remove_file("plugin.so").unwrap();
-                loaded
-            }
-            "global" => libc::dlsym(libc::RTLD_DEFAULT, c"clock_gettime".as_ptr()),
-            "ntp" => libc::dlsym(libc::RTLD_DEFAULT, c"ntp_gettimex".as_ptr()),
-            "libc" => look_up(c"libc.so.6"),
-            "vdso" => look_up(c"linux-vdso.so.1"),
-            _ => unreachable!("{how}"),
-        }
-    };
-    assert!(!loaded.is_null());
-    std::hint::black_box(&TABLE[TABLE.len() - 1]).store(loaded, Ordering::Relaxed);
 }
 
 /// Logs each call that is slow or fails. Returns whether all succeeded.
@@ -297,13 +269,6 @@ pub(super) fn clock_faults_shift_only_the_wall_clock_of_their_target() {
     assert_eq!(offsets("n1"), [0, -3_600_500, -3_590_500, 10_000]);
     assert_eq!(offsets("n2"), [0, 172_800_000]);
     assert_eq!(offsets("n3"), [0]);
-    let history = run.json.to_string();
-    let pid = history
-        .split("n2: process ")
-        .nth(1)
-        .and_then(|rest| rest.split(' ').next());
-    let left = format!("/dev/shm/faketime_shm_{}", pid.unwrap());
-    assert!(!fs::exists(&left).unwrap(), "the killed node left {left}");
 }
 
 pub(super) fn clock_fault_that_the_server_does_not_see_is_inconclusive() {
@@ -319,148 +284,120 @@ pub(super) fn clock_fault_that_the_server_does_not_see_is_inconclusive() {
         "fault 1-clock_skew had no effect on n1, which did not read its wall clock",
         "had no effect on n2",
         "the clock of n3 cannot be shifted",
-        "has not loaded libfaketime",
+        NOT_LOADED,
     ];
     let scenario = scenario("idle,idle,idle", json!([skew("n1"), skew("n2"), skew("n3"), restart]));
     let scenario = scenario.system(json!({ "command": ["sh", "-c", script, program()] }));
     // The system is not blamed for a budget either, because n3 had two clocks.
     let scenario = scenario.with(json!({ "expect": { "slo": ["request.success < 50%"] } }));
     let log = scenario.expect(5, &expected).log("n1");
-    let times = log
-        .lines()
-        .filter_map(|line| line.strip_prefix("now ")?.parse::<u64>().ok());
-    assert!(times.clone().max().unwrap() - times.min().unwrap() >= 3600, "{log}");
+    assert!(has_seen_an_hour(&log), "{log}");
 }
 
-pub(super) fn server_that_clears_its_environment_after_a_jump_is_inconclusive() {
+/// Returns whether the lines `now SECONDS` of `log` span an hour.
+fn has_seen_an_hour(log: &str) -> bool {
+    let times = log
+        .lines()
+        .filter_map(|it| it.strip_prefix("now ")?.parse::<u64>().ok());
+    times.clone().max().unwrap() - times.min().unwrap() >= 3600
+}
+
+fn skew_all(heal_after: &str) -> Value {
+    json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": heal_after }])
+}
+
+pub(super) fn every_way_to_the_clock_functions_sees_the_offset() {
+    let tasks = ["libc", "namespace", "vdso", "coarse", "time", "gettimeofday"].map(|how| format!("read-{how}"));
+    let run = scenario(&tasks.join(","), skew_all("1s")).expect(0, &[]);
+    for (index, task) in (1..).zip(tasks) {
+        assert!(has_seen_an_hour(&run.log(&format!("n{index}"))), "{task}");
+    }
+}
+
+pub(super) fn one_system_call_for_the_real_time_is_inconclusive() {
+    let (read, deadline) = ("with a system call of its own", "a deadline on the wall clock");
+    for (how, expected) in [
+        ("clock_gettime", read),
+        ("gettimeofday", read),
+        ("ntp", "adjtimex or ntp_gettime"),
+        ("futex", deadline),
+        ("sleep", deadline),
+        ("early_timer", deadline),
+    ] {
+        scenario(&format!("real-{how}"), skew_all("1s")).expect(5, &["the clock of n1 cannot be shifted", expected]);
+    }
+    scenario("real-monotonic", skew_all("1s")).expect(0, &[]);
+}
+
+pub(super) fn wait_for_a_wall_clock_deadline_follows_each_step() {
+    let steps = json!([
+        { "at": "0s", "clock_jump": { "target": { "node": "n1" }, "offset": "+2h" } },
+        { "at": "0s", "clock_skew": { "target": { "node": "n2" }, "offset": "-1h" }, "heal_after": "2s" },
+        // This step keeps the run going after the heal.
+        { "at": "3s", "exec": { "on": { "node": "n1" }, "command": ["true"] } },
+    ]);
+    let run = scenario("wait,wait", steps).expect(0, &[]);
+    let [ahead, behind] = ["n1", "n2"].map(|node| run.log(node));
+    for how in clock_readers::WAITS {
+        let (woke, was_stuck) = (format!("{how}: an hour has passed"), format!("{how}: stuck"));
+        assert!(ahead.contains(&woke), "{how}: {ahead}");
+        assert!(
+            behind.contains(&was_stuck) && !behind.contains(&woke),
+            "{how}: {behind}"
+        );
+    }
+    assert!(behind.contains("signal: 0"), "{behind}");
+}
+
+pub(super) fn copy_of_the_clock_library_is_inconclusive() {
     let steps = json!([
         { "at": "0s", "clock_jump": { "target": "all", "offset": "1h" } },
         { "at": "2s", "kill": "all", "heal_after": "100ms" },
     ]);
-    // After the restart, the server still has the library. It sees the real time, or would see a new offset late.
-    let unreadable = "cannot read the file that FAKETIME_TIMESTAMP_FILE names";
-    for (change, expected) in [
-        ("unset FAKETIME_TIMESTAMP_FILE", unreadable),
-        ("FAKETIME_TIMESTAMP_FILE=/absent", unreadable),
-        // The library must not fall back to the user's own file.
-        (
-            "eval 'echo +1 >.faketimerc; export HOME=$PWD; unset FAKETIME_TIMESTAMP_FILE'",
-            unreadable,
-        ),
-        (
-            "unset FAKETIME_NO_CACHE",
-            "without libfaketime's setting FAKETIME_NO_CACHE=1",
-        ),
-        (
-            "eval 'cp $FAKETIME_TIMESTAMP_FILE copy; FAKETIME_TIMESTAMP_FILE=$PWD/copy'",
-            "reads a copy of the file",
-        ),
-        ("ulimit -n 64", "has come close to its limit of open files"),
-    ] {
-        let script = format!(r#"[ ! -e started ] || {change}; : >started; exec "$0""#);
-        let scenario = scenario("clock", steps.clone()).system(json!({ "command": ["sh", "-c", script, program()] }));
-        scenario.expect(5, &[expected]);
-    }
-}
-
-pub(super) fn other_variables_of_libfaketime_do_not_override_the_offset() {
-    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
-    let env = json!({ "FAKETIME": "+0d", "FAKETIME_ONLY_CMDS": "another" });
-    let log = scenario("clock", steps)
-        .system(json!({ "env": env }))
-        .expect(0, &[])
-        .log("n1");
-    let offsets_ms = log
-        .lines()
-        .filter_map(|line| line.strip_prefix("clock ")?.parse::<i64>().ok());
-    assert!(
-        offsets_ms.clone().max().unwrap() - offsets_ms.min().unwrap() > 3_599_000,
-        "{log}"
-    );
-}
-
-pub(super) fn library_that_bypasses_libfaketime_is_inconclusive() {
-    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
-    for (task, file) in [
-        ("load-deep", "libstdc++"),
-        ("load-lazy", "libstdc++"),
-        ("load-namespace", "libstdc++"),
-        ("load-deleted", "plugin.so"),
-        ("load-libc", "integration"),
-        ("load-ntp", "integration"),
-        ("load-vdso", "integration"),
-    ] {
-        scenario(task, steps.clone()).expect(5, &[file, "which bypasses libfaketime"]);
-    }
-    for task in ["load-plain", "load-global"] {
-        scenario(task, steps.clone()).expect(0, &[]);
-    }
+    // After the restart, the server would see the present offset, but no later one.
+    let script = r#"[ -e started ] && cp $LD_PRELOAD . && LD_PRELOAD=$PWD/n1.so; : >started; exec "$0""#;
+    let scenario = scenario("clock", steps).system(json!({ "command": ["sh", "-c", script, program()] }));
+    scenario.expect(5, &[NOT_LOADED]);
 }
 
 pub(super) fn server_without_its_main_thread_can_read_the_shifted_clock() {
-    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
+    let steps = skew_all("500ms");
     let scenario = scenario("clock", steps).role("headless witness {listen:client} {index} clock");
     scenario.expect(0, &[]);
 }
 
 pub(super) fn process_without_its_main_thread_is_inspected_too() {
-    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
+    let steps = skew_all("500ms");
     let helper = format!(r#"LD_PRELOAD= {}=headless "$0""#, super::roles::ROLE);
     let script = format!(r#"{helper} & until [ -e headless ]; do sleep 0.01; done; exec "$0""#);
     let scenario = scenario("clock", steps).system(json!({ "command": ["sh", "-c", script, program()] }));
-    scenario.expect(5, &["has not loaded libfaketime"]);
+    scenario.expect(5, &[NOT_LOADED]);
 }
 
-pub(super) fn lost_clock_setting_is_noticed_behind_a_process_title() {
-    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
-    let lost = ["was started without one of libfaketime's settings"].as_slice();
-    for (variable, exit, expected) in [
-        ("FAKETIME_NO_CACHE", 5, lost),
-        ("FAKETIME_DONT_FAKE_MONOTONIC", 5, lost),
-        ("UNRELATED", 0, &[]),
-    ] {
-        // Perl writes the title over the environment that /proc shows. The server starts after that.
-        let helper = r#"perl -e '$0 = "helper"; open F, ">titled"; sleep 60'"#;
-        let script =
-            format!(r#"(unset {variable}; exec {helper}) & until [ -e titled ]; do sleep 0.01; done; exec "$0""#);
-        let scenario = scenario("clock", steps.clone()).system(json!({ "command": ["sh", "-c", script, program()] }));
-        scenario.expect(exit, expected);
-    }
-}
-
-pub(super) fn go_program_is_refused_or_inconclusive() {
-    let steps = json!([{ "at": "0s", "clock_skew": { "target": "all", "offset": "1h" }, "heal_after": "500ms" }]);
-    for command in [json!(["etcd"]), json!(["sh", "-c", "exec etcd"])] {
-        let scenario = Scenario::new(steps.clone()).system(json!({ "command": command }));
-        scenario.expect(4, &["`etcd` is a Go program"]);
-    }
-    let script = "etcd --listen-client-urls=http://{listen:client} --advertise-client-urls=http://{address:client} \
-                  --listen-peer-urls=http://{listen:peer}; exit";
+pub(super) fn go_program_sees_the_offset() {
+    let script = "exec etcd --listen-client-urls=http://{listen:client} --advertise-client-urls=http://{address:client} \
+                  --listen-peer-urls=http://{listen:peer} --logger=zap";
+    // Ten years cover a change of the year during the test. etcd logs its shutdown.
+    let steps = json!([{ "at": "0s", "clock_jump": { "target": "all", "offset": "+10years" } }]);
     let scenario = Scenario::new(steps).with(json!({
         "system": { "command": ["sh", "-c", script], "nodes": 1, "ports": ["client", "peer"] },
         "load": [{ "request": { "path": "/version" }, "rate": "60/s" }],
     }));
-    scenario.expect(5, &["the clock of n1 cannot be shifted", "is a Go program"]);
+    let log = scenario.expect(0, &[]).log("n1");
+    let years = log.split(r#""ts":""#).skip(1).map(|it| it[..4].parse::<u32>().unwrap());
+    assert!(years.clone().max().unwrap() - years.min().unwrap() >= 9, "{log}");
 }
 
 pub(super) fn unsupported_faults_are_refused_by_name() {
     let full = Scenario::new(json!([{ "at": "0s", "disk_full": { "target": "all" } }]));
     full.expect(4, &["`1-disk_full` needs fuse_disk", "`disk: volatile`"]);
-
-    let bench = crate::common::Bench::new();
-    let mut command = bench.command(&clock_jump(), &[]);
-    let without_library = command.env("FIREDRILL_LIBFAKETIME", bench.path("absent")).output();
-    Run::of(bench, &without_library.unwrap(), 4, &["libfaketime was not found"]);
 }
 
 #[cfg(feature = "docker")]
 pub(super) fn clock_faults_are_refused_in_containers() {
     let expected = ["`1-clock_jump` needs wall_clock", "`--backend process`"];
-    Run::expect(&clock_jump(), "docker", 4, &expected);
-}
-
-fn clock_jump() -> String {
-    Scenario::new(json!([{ "at": "0s", "clock_jump": { "target": "all", "offset": "1s" } }])).to_string()
+    let jump = Scenario::new(json!([{ "at": "0s", "clock_jump": { "target": "all", "offset": "1s" } }]));
+    super::cli::Run::expect(&jump.to_string(), "docker", 4, &expected);
 }
 
 pub(super) fn crash_loop_and_repeated_kill_restart_the_node_each_time() {
