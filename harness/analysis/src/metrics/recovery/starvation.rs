@@ -4,7 +4,14 @@
 //! A series may be sparse, so a few bad operations in a row can be chance. They count as one interruption only if that
 //! is improbable, given how the other operations on their shard fared at the same times.
 
-use std::{cell::LazyCell, cmp::Reverse, collections::BTreeMap, ops::Range, ptr, time::Duration};
+use std::{
+    cell::{LazyCell, OnceCell},
+    cmp::Reverse,
+    collections::BTreeMap,
+    ops::Range,
+    ptr,
+    time::Duration,
+};
 
 use firedrill_core::base::{LookupMap, Nanos, millis, sort_nearly_sorted};
 
@@ -375,9 +382,10 @@ impl<'a> SeriesFindings<'a> {
         let flags = |of| Flags::new(samples, (&series, all.len()), &shards, of);
         // Likewise, slow successes of the other series would make the failures of one series look like chance.
         let is_mixed = samples.iter().any(|it| !it.ok) && samples.iter().zip(&is_held).any(|(it, held)| it.ok && *held);
-        let unserved = is_mixed.then(|| flags(shards.unserved(samples, &is_held)));
+        let is_failed = || samples.iter().map(|it| !it.ok).collect();
+        let failed_and_unserved = is_mixed.then(|| [is_failed(), shards.unserved(samples, &is_held)].map(flags));
         let (held, harmed) = (flags(is_held), flags(is_harmed));
-        let [mut bad_runs, mut held_runs, mut unserved_runs] = [(); 3].map(|()| vec![Vec::new(); all.len()]);
+        let [mut bad_runs, mut held_runs, mut failed_runs] = [(); 3].map(|()| vec![Vec::new(); all.len()]);
         let total = |key: &Key<&'a Name>, indexes: &[usize]| {
             let time = |position: usize| samples[indexes[position]].intended;
             let kept = (indexes.len(), time(indexes.len() - 1).since(time(0)));
@@ -399,15 +407,16 @@ impl<'a> SeriesFindings<'a> {
                 kind,
                 idle: span.mul_f64(f64::from(IDLE_SPACINGS) / count(operations)),
                 indexes,
+                successes: OnceCell::new(),
                 baseline,
             };
             found
                 .outages
                 .extend(one.outages(one.runs(&is_bad, &harmed, &mut bad_runs)));
             let runs = one.runs(&held.of, &held, &mut held_runs);
-            if let Some(unserved) = &unserved {
-                let hidden = one.hidden(one.runs(&unserved.of, unserved, &mut unserved_runs), &runs);
-                one.starvations(hidden, unserved, &mut found.starvations);
+            if let Some([failed, unserved]) = &failed_and_unserved {
+                let hidden = one.hidden(&runs, [failed, unserved], &mut failed_runs);
+                one.starvations(hidden, failed, &mut found.starvations);
             }
             one.starvations(runs, &held, &mut found.starvations);
         }
@@ -496,6 +505,8 @@ struct OneSeries<'a, 'b> {
     kind: usize,
     /// The indexes of its own samples.
     indexes: Vec<usize>,
+    /// Its successes in the order of their ends. Each comes with its end, so that sorting and searching need not visit the samples.
+    successes: OnceCell<Vec<(Nanos, &'a Sample<'a>)>>,
     /// After a pause this long, nothing is known about the series. A node gets no load while it is out of service.
     idle: Duration,
     baseline: &'b Baseline,
@@ -640,34 +651,73 @@ impl<'a> OneSeries<'a, '_> {
         })
     }
 
-    /// Returns the runs of `unserved` operations that show a starvation with failures, although the run of `held` ones around them does not.
-    fn hidden(&self, mut unserved: Runs, held: &Runs) -> Runs {
-        unserved.retain_mut(|(run, evidence)| {
-            let Some((around, known)) = held.get(held.partition_point(|it| it.0.end <= run.start)) else {
-                return false;
-            };
-            // After the last failure, the series still waits for a slow success.
-            if !self.at(run.end - 1).ok && run.end < around.end {
-                run.end += 1;
-            }
-            evidence.is_starvation() && !known.is_starvation() && run.clone().any(|it| !self.at(it).ok)
-        });
-        unserved
-    }
-
-    fn starvations(&self, runs: Runs, held: &Flags, found: &mut Vec<Starvation<'a>>) {
-        let all = (0..self.indexes.len()).map(|position| self.at(position));
-        // Each with its end, so that sorting and searching need not visit the samples.
-        let successes = LazyCell::new(|| {
+    fn successes(&self) -> &[(Nanos, &'a Sample<'a>)] {
+        self.successes.get_or_init(|| {
+            let all = (0..self.indexes.len()).map(|position| self.at(position));
             let mut successes = Vec::from_iter(all.filter(|s| s.ok).map(|s| (s.done, s)));
             sort_nearly_sorted(&mut successes, |(done, _)| *done);
             successes
-        });
-        let gap_of = |at: Nanos| successes.partition_point(|(done, _)| *done <= at);
-        let success = |index: usize| successes.get(index).map(|(_, sample)| *sample);
+        })
+    }
+
+    /// Returns the number of the gap between two successes that `at` lies in.
+    fn gap_of(&self, at: Nanos) -> usize {
+        self.successes().partition_point(|(done, _)| *done <= at)
+    }
+
+    /// Splits a run of held operations into those of each gap between two successes.
+    ///
+    /// A slow success after failures is left out if it took less time than the pause before it. For example, a session fails at 9 s,
+    /// and sends again at 16 s. An answer after 40 ms does not show that it starved until 16 s.
+    fn split_at_successes(&self, run: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+        let gap_of = |index: &usize| self.gap_of(self.samples[*index].intended);
+        let mut end = run.start;
+        let gaps = self.indexes[run].chunk_by(move |a, b| gap_of(a) == gap_of(b));
+        gaps.map(move |indexes| {
+            let gap = end..end + indexes.len();
+            end = gap.end;
+            let after_failures = gap.clone().rfind(|it| !self.at(*it).ok).map(|it| it + 1);
+            let follows_pause = |next: &usize| {
+                let (success, earlier) = (self.at(*next), gap.start..*next);
+                earlier
+                    .into_iter()
+                    .all(|it| success.intended.since(self.at(it).done) > success.latency())
+            };
+            let cut = after_failures.filter(|next| *next < gap.end).filter(follows_pause);
+            gap.start..cut.unwrap_or(gap.end)
+        })
+    }
+
+    /// Returns the gaps with failures that show a starvation, although the run of `held` operations around them does not. Either the
+    /// `failed` or the `unserved` operations of a gap must be improbable. Adds the gaps to `known`, which has those of the denser series.
+    fn hidden(&self, held: &Runs, [failed, unserved]: [&Flags; 2], known: &mut Interruptions) -> Runs {
+        let (mut hidden, mut own) = (Vec::new(), Vec::new());
+        let has_failure = |run: &Range<usize>| run.clone().any(|it| !self.at(it).ok);
+        for (around, shown) in held.iter().filter(|it| has_failure(&it.0)) {
+            for gap in self.split_at_successes(around.clone()).filter(has_failure) {
+                let run = &self.indexes[gap.clone()];
+                let evidence = match self.evidence(run, failed, known) {
+                    Evidence::Chance => self.evidence(run, unserved, known),
+                    evidence => evidence,
+                };
+                if evidence == Evidence::Interruption || matches!(self.key, Key::Shard(_)) {
+                    own.push((run[0], run[run.len() - 1]));
+                }
+                if evidence.is_starvation() && !shown.is_starvation() {
+                    hidden.push((gap, evidence));
+                }
+            }
+        }
+        known[self.number as usize] = own;
+        hidden
+    }
+
+    fn starvations(&self, runs: Runs, held: &Flags, found: &mut Vec<Starvation<'a>>) {
+        let gap_of = |at| self.gap_of(at);
+        let success = |index: usize| self.successes().get(index).map(|(_, sample)| *sample);
         let ends = |gap: usize| (gap.checked_sub(1).and_then(success), success(gap));
-        for (run, evidence) in runs {
-            let run: Vec<&Sample<'_>> = run.map(|position| self.at(position)).collect();
+        for (positions, evidence) in runs {
+            let run: Vec<&Sample<'_>> = positions.clone().map(|position| self.at(position)).collect();
             // The wait of a single operation needs no further evidence.
             let mut last_gap = None;
             // One that is never answered says no more than the denser series does.
@@ -706,7 +756,8 @@ impl<'a> OneSeries<'a, '_> {
             if !evidence.is_starvation() && !is_shard_down {
                 continue;
             }
-            for waiting in run.chunk_by(|a, b| gap_of(a.intended) == gap_of(b.intended)) {
+            for gap in self.split_at_successes(positions.clone()) {
+                let waiting = &run[gap.start - positions.start..gap.end - positions.start];
                 let (first, last) = (waiting[0], waiting[waiting.len() - 1]);
                 let (previous, next) = ends(gap_of(first.intended));
                 let given_up = waiting.iter().map(|s| s.done).max().unwrap_or(last.done);
@@ -920,6 +971,51 @@ mod tests {
                 );
             }
         }
+    }
+
+    /// A session fails for 6 s, or fails for 3 s and then waits. Its whole node is slow, or all latencies vary.
+    #[test]
+    fn uneven_slowness_does_not_excuse_the_failures_of_a_session() {
+        let (nodes, mut wrong) = (["n1", "n2", "n3"].map(name), Vec::new());
+        let rng = std::cell::RefCell::new(firedrill_core::base::RngStreams::new(1).stream("latencies"));
+        for (has_slow_node, waits) in [(true, false), (true, true), (false, false), (false, true)] {
+            let mut samples = traffic(81, |ms, sample| match (sample.session, ms) {
+                (0, 9000..12_000) if waits => sample.done = at(12_400),
+                (0, 6000..12_000) => sample.ok = false,
+                (session, 2000..18_000) if has_slow_node && session % 3 == 0 => sample.done = at(ms + 400),
+                (_, 2000..18_000) if !has_slow_node => {
+                    sample.done = at(ms + 50 + u64::from(rng.borrow_mut().next_u32() % 950));
+                }
+                _ => {}
+            });
+            for sample in &mut samples {
+                sample.node = Some(nodes[sample.session as usize % 3]);
+            }
+            // The session first fails at 6,480 ms. Its next success comes between 12,200 and 13,150 ms.
+            let (low, high, _) = found(&samples);
+            if !(4000.0..=5920.0).contains(&low) || high < 5720.0 {
+                wrong.push((has_slow_node, waits, low, high));
+            }
+        }
+        assert_eq!(wrong, []);
+    }
+
+    #[test]
+    fn pause_between_failures_and_a_slow_success_is_no_starvation() {
+        let fails_and_pauses = traffic(40, |ms, sample| match (sample.session, ms) {
+            (0, 4000..5300) => sample.ok = false,
+            (0, 5300..11_000) => sample.session = 1,
+            (_, 2000..18_000) => sample.done = at(ms + 40),
+            _ => {}
+        });
+        // Each session sends every 3 s. A quarter of them are slow, and one of those has the only error.
+        let one_error = traffic(300, |ms, sample| match (sample.session % 4, ms) {
+            (_, 9000) => sample.ok = false,
+            (0, 2000..18_000) => sample.done = at(ms + 400),
+            _ => {}
+        });
+        let highs = [fails_and_pauses, one_error].map(|samples| found(&samples).1);
+        assert!(highs[0] < 3000.0 && highs[1] < 1000.0, "{highs:?}");
     }
 
     #[test]
