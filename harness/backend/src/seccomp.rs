@@ -2,19 +2,35 @@
 //!
 //! A process can have only one such filter, so all features share it.
 
-use std::os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
+use std::{
+    mem::offset_of,
+    os::fd::{AsFd as _, AsRawFd as _, FromRawFd as _, OwnedFd, RawFd},
+};
 
 use nix::{
     errno::Errno,
-    libc::{self, BPF_ABS, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W, c_long, seccomp_notif, sock_filter},
+    libc::{
+        self, BPF_ABS, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W, c_long, seccomp_data, seccomp_notif,
+        sock_filter,
+    },
     poll::{PollFd, PollFlags, PollTimeout, poll},
 };
 
 /// From linux/audit.h. The same numbers are other calls in a 32-bit program.
 const AUDIT_ARCH_64BIT: u32 = 1 << 31;
 
-/// Selects a system call by its number, if its arguments meet all the conditions.
-pub(crate) struct Rule(pub(crate) c_long, pub(crate) Vec<Condition>);
+/// Selects system calls.
+pub(crate) enum Rule {
+    /// The call with this number, if its arguments meet all the conditions.
+    Call(c_long, Vec<Condition>),
+    /// Every call of a 32-bit program.
+    Any32BitCall,
+}
+
+/// Returns the number of `call`, or `None` if it comes from a 32-bit program.
+pub(crate) fn number(call: &seccomp_notif) -> Option<c_long> {
+    (call.data.arch & AUDIT_ARCH_64BIT != 0).then_some(call.data.nr.into())
+}
 
 /// A test of the lower 32 bits of an argument. The first field is the argument's position, from 0.
 #[derive(Clone, Copy)]
@@ -34,8 +50,15 @@ fn compile(rules: &[Rule]) -> Vec<sock_filter> {
         k,
     };
     let mut program = Vec::new();
-    for Rule(number, conditions) in rules {
-        let argument = |index: usize| std::mem::offset_of!(libc::seccomp_data, args) + 8 * index;
+    for rule in rules {
+        let (first, conditions) = match rule {
+            Rule::Call(number, conditions) => ((0, BPF_JEQ, *number as u32, true), conditions.as_slice()),
+            Rule::Any32BitCall => (
+                (offset_of!(seccomp_data, arch), BPF_JSET, AUDIT_ARCH_64BIT, false),
+                &[][..],
+            ),
+        };
+        let argument = |index: usize| offset_of!(seccomp_data, args) + 8 * index;
         // Each test has a position in `seccomp_data`, a comparison, its operand and the result that it needs.
         let tests = conditions.iter().map(|condition| match *condition {
             Condition::Is(index, value) => (argument(index), BPF_JEQ, value, true),
@@ -43,7 +66,7 @@ fn compile(rules: &[Rule]) -> Vec<sock_filter> {
             Condition::HasBit(index, bit) => (argument(index), BPF_JSET, bit, true),
             Condition::LacksBit(index, bit) => (argument(index), BPF_JSET, bit, false),
         });
-        let tests = [(0, BPF_JEQ, *number as u32, true)].into_iter().chain(tests);
+        let tests = [first].into_iter().chain(tests);
         for (done, (position, comparison, operand, needed)) in tests.enumerate() {
             let to_next_rule = (2 * (conditions.len() - done) + 1) as u8;
             let jumps = if needed { [0, to_next_rule] } else { [to_next_rule, 0] };
@@ -104,9 +127,9 @@ pub(crate) fn serve(listener: &OwnedFd, mut handle: impl FnMut(&seccomp_notif) -
             Err(Errno::EINTR | Errno::ENOENT) => continue,
             Err(_) => return,
         }
-        let (error, flags) = match (call.data.arch & AUDIT_ARCH_64BIT != 0).then(|| handle(&call)) {
-            Some(Err(error)) => (-(error as i32), 0),
-            _ => (0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32),
+        let (error, flags) = match handle(&call) {
+            Err(error) => (-(error as i32), 0),
+            Ok(()) => (0, libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32),
         };
         let mut answer = libc::seccomp_notif_resp {
             id: call.id,

@@ -324,7 +324,7 @@ impl ExistingContainers for SystemView {
 #[async_trait]
 impl Commands for SystemView {
     async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
-        let process = self.spec(&command.process);
+        let process = self.spec(&self.clocks.share(&command.process));
         self.inner().commands()?.exec(&ExecSpec { process, ..*command }).await
     }
 

@@ -13,11 +13,15 @@ use std::{
     },
 };
 
-use elf::{ElfStream, abi::PT_LOAD, endian::AnyEndian};
+use elf::{
+    ElfStream,
+    abi::{PF_X, PT_LOAD},
+    endian::AnyEndian,
+};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap, munmap};
 use procfs::{
     ProcError,
-    process::{MMapPath, MemoryMap, Process},
+    process::{MMPermissions, MMapPath, MemoryMap, Process},
 };
 
 use super::preload::layout::{JUMP_BYTES, Settings, State, VDSO_FUNCTIONS};
@@ -45,7 +49,7 @@ struct Template {
     bytes: Vec<u8>,
     /// The position of the [`Settings`] in the file.
     settings: usize,
-    /// The position of the [`State`], from the start of the loaded library.
+    /// The position of the [`State`], from the start of the mapping that holds the library's code.
     state: u64,
 }
 
@@ -55,6 +59,9 @@ impl Template {
         let position = |name| symbols.iter().find(|it| it.0 == name).expect("lib.rs exports it").1;
         // Read-only data is in the first segment, so its position is the same in the file and in memory.
         let (settings, state) = (position("FIREDRILL_SETTINGS") as usize, position("FIREDRILL_STATE"));
+        let segments = ElfStream::<AnyEndian, _>::open_stream(Cursor::new(BYTES)).expect("it has symbols");
+        let code = segments.segments().iter().find(|it| it.p_flags & PF_X != 0);
+        let state = state - code.expect("it has code").p_vaddr / procfs::page_size() * procfs::page_size();
         let (size, functions) =
             own_vdso().ok_or(Unavailable("the kernel's vDSO is missing or has an unknown layout"))?;
         let mut bytes = BYTES.to_vec();
@@ -110,7 +117,6 @@ pub(super) struct ProcessState {
     pub(super) version_read: u32,
     /// Why the library could not change the process's vDSO.
     pub(super) error: Option<io::Error>,
-    pub(super) has_timer: bool,
 }
 
 impl Library {
@@ -155,13 +161,13 @@ impl Library {
         Ok(offset_ns != [0; 8])
     }
 
-    /// Returns the address at which a process with these `maps` has loaded this file. A copy of the file does not count, because its
-    /// offset never changes.
+    /// Returns the address of this file's code in a process with these `maps`. A copy of the file does not count, because its offset never
+    /// changes.
     pub(super) fn address_in(&self, maps: &[MemoryMap]) -> Option<u64> {
         let has_name =
             |it: &MemoryMap| matches!(&it.pathname, MMapPath::Path(path) if path.file_name() == self.path.file_name());
-        let first = maps.iter().find(|it| it.inode == self.inode && has_name(it))?;
-        Some(first.address.0)
+        let mut code = maps.iter().filter(|it| it.perms.contains(MMPermissions::EXECUTE));
+        Some(code.find(|it| it.inode == self.inode && has_name(it))?.address.0)
     }
 
     /// Returns the library's state in the process of `thread`, or `None` if that process has not loaded the library or has exited.
@@ -183,7 +189,6 @@ impl Library {
             Some(ProcessState {
                 version_read: read(offset_of!(State, version_read))?,
                 error: (error != 0).then(|| io::Error::from_raw_os_error(error)),
-                has_timer: read(offset_of!(State, has_timer))? != 0,
             })
         };
         Ok(state())

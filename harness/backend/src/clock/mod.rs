@@ -19,7 +19,7 @@ mod program;
 mod readers;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, btree_map::Entry},
     fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -33,7 +33,7 @@ use library::Library;
 pub use library::{Unavailable, available};
 pub use program::unsupported;
 
-use crate::{BackendError, NodeSpec};
+use crate::{BackendError, NodeSpec, Ready};
 
 /// The environment variable that tells a node's supervisor the path of the node's library.
 const LIBRARY_VARIABLE: &str = "FIREDRILL_CLOCK_LIBRARY";
@@ -203,31 +203,39 @@ impl WallClocks for ProcessClocks {
 impl ProcessClocks {
     /// Returns `node` with the environment that gives it its own clock, if clock faults are enabled.
     pub(crate) fn preload(&self, node: &NodeSpec) -> Result<NodeSpec, BackendError> {
-        let mut node = node.clone();
-        let Some(dir) = self.dir.get() else {
-            return Ok(node);
-        };
-        let path = dir.join(format!("{}.so", node.name));
-        let mut nodes = lock(&self.nodes);
-        if !nodes.contains_key(&node.name) {
+        if let Some(dir) = self.dir.get()
+            && let Entry::Vacant(entry) = lock(&self.nodes).entry(node.name.clone())
+        {
+            let path = dir.join(format!("{}.so", node.name));
             let library = Library::install(&path).map_err(BackendError::os(&format!("write {}", path.display())))?;
-            let clock = NodeClock {
+            entry.insert(NodeClock {
                 library: Arc::new(library),
                 disk: node.disk.as_ref().map(|disk| disk.mount.clone()),
                 ports: node.listens.iter().map(SocketAddr::port).collect(),
                 version: 0,
                 offsets: BTreeMap::new(),
-            };
-            nodes.insert(node.name.clone(), clock);
+            });
         }
-        let others = node.env.remove("LD_PRELOAD");
+        Ok(self.share(node))
+    }
+
+    /// Returns `process` with the environment that gives it the clock of its node, if that node has one.
+    pub(crate) fn share(&self, process: &NodeSpec) -> NodeSpec {
+        let mut process = process.clone();
+        let path = self.with(&process.name, |clock| Ok(clock.library.path.display().to_string()));
+        let (Ok(path), false) = (path, process.env.contains_key(LIBRARY_VARIABLE)) else {
+            return process;
+        };
+        let others = process.env.remove("LD_PRELOAD");
         let others = others.or_else(|| std::env::var("LD_PRELOAD").ok()).unwrap_or_default();
         // A sanitizer's library must come first.
-        let preload = format!("{others} {}", path.display());
-        node.env
-            .insert("LD_PRELOAD".to_owned(), preload.trim_start().to_owned());
-        node.env.insert(LIBRARY_VARIABLE.to_owned(), path.display().to_string());
-        Ok(node)
+        let preload = format!("{others} {path}").trim_start().to_owned();
+        let variables = [("LD_PRELOAD".to_owned(), preload), (LIBRARY_VARIABLE.to_owned(), path)];
+        process.env.extend(variables);
+        if let Ready::Command(command) = &mut process.ready {
+            **command = self.share(command);
+        }
+        process
     }
 
     fn with<T>(&self, node: &str, action: impl FnOnce(&mut NodeClock) -> io::Result<T>) -> Result<T, BackendError> {

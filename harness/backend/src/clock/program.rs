@@ -1,22 +1,17 @@
 //! Recognises programs and processes whose clock cannot be shifted.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     path::{Path, PathBuf},
 };
 
 use elf::{ElfStream, abi::PT_INTERP, endian::AnyEndian};
-use nix::libc::{CLOCK_REALTIME, CLOCK_REALTIME_ALARM, TFD_TIMER_ABSTIME};
-use procfs::{
-    ProcError,
-    process::{FDTarget, MMapPath},
-};
+use procfs::{ProcError, process::MMapPath};
 
 use super::library::Library;
 
 pub(super) const NOT_LOADED: &str = "has not loaded firedrill's clock library; it must be linked dynamically, keep LD_PRELOAD and be \
                                      allowed to execute files in the run directory";
-const HAS_TIMER: &str = "has set a timer to a deadline on the wall clock, which the kernel compares with the real time";
 
 /// Returns why the clock of the executable at `path` cannot be shifted, as a predicate such as `is statically linked`.
 /// Returns `None` if it can, or if that is unknown, as for a script.
@@ -48,11 +43,8 @@ pub(super) fn unaffected(pid: u32, library: &Library, disk: Option<&Path>) -> Op
         .iter()
         .any(|it| matches!(&it.pathname, MMapPath::Path(path) if is_c_library(path)))
         && maps.iter().any(|it| it.pathname == MMapPath::Stack);
-    let reason = if has_wall_clock_deadline(thread) {
-        HAS_TIMER
-    } else if library.address_in(&maps).is_some() {
+    let reason = if library.address_in(&maps).is_some() {
         match library.state_in(thread) {
-            Ok(Some(state)) if state.has_timer => HAS_TIMER,
             Ok(state) => &format!("may not change its own vDSO: {}", state?.error?),
             Err(error) => return uninspectable(&error),
         }
@@ -74,32 +66,9 @@ pub(super) fn live_thread(pid: u32) -> u32 {
     live.map_or(pid, |task| task.tid.cast_unsigned())
 }
 
-/// Returns whether process `pid` has a timerfd that was last set to an absolute time of the wall clock. The library misses one that
-/// is set by the program's own system call.
-fn has_wall_clock_deadline(pid: u32) -> bool {
-    let descriptors = crate::procfs::descriptors_of(pid);
-    let mut timers = descriptors.filter(|it| matches!(&it.target, FDTarget::AnonInode(kind) if kind == "[timerfd]"));
-    timers.any(|timer| {
-        fs::read_to_string(format!("/proc/{pid}/fdinfo/{}", timer.fd)).is_ok_and(|info| is_wall_clock_deadline(&info))
-    })
-}
-
-/// Takes a timerfd's text in `/proc/PID/fdinfo`.
-fn is_wall_clock_deadline(info: &str) -> bool {
-    let field = |name: &str| {
-        info.lines()
-            .find_map(|line| line.strip_prefix(name)?.trim().parse::<i32>().ok())
-    };
-    matches!(field("clockid:"), Some(CLOCK_REALTIME | CLOCK_REALTIME_ALARM))
-        && field("settime flags:").is_some_and(|it| it & TFD_TIMER_ABSTIME != 0)
-}
-
 #[cfg(test)]
 mod tests {
-    use nix::sys::{
-        time::TimeSpec,
-        timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags},
-    };
+    use std::fs;
 
     use super::*;
 
@@ -121,33 +90,10 @@ mod tests {
     }
 
     #[test]
-    fn process_without_the_library_or_with_a_wall_clock_deadline_is_unaffected() {
+    fn process_without_the_library_is_unaffected() {
         let (own, file) = (std::process::id(), tempfile::NamedTempFile::new().unwrap());
         let library = Library::open(file.path()).unwrap();
         assert!(unaffected(own, &library, None).unwrap().ends_with(NOT_LOADED));
         assert_eq!(unaffected(u32::MAX, &library, None), None);
-
-        for (clock, flags, is_deadline) in [
-            (ClockId::CLOCK_REALTIME, TimerSetTimeFlags::TFD_TIMER_ABSTIME, true),
-            (ClockId::CLOCK_REALTIME, TimerSetTimeFlags::empty(), false),
-            (ClockId::CLOCK_MONOTONIC, TimerSetTimeFlags::TFD_TIMER_ABSTIME, false),
-        ] {
-            let timer = TimerFd::new(clock, TimerFlags::TFD_CLOEXEC).unwrap();
-            timer.set(Expiration::OneShot(TimeSpec::new(60, 0)), flags).unwrap();
-            let reason = unaffected(own, &library, None).unwrap();
-            assert_eq!(
-                reason.ends_with(HAS_TIMER),
-                is_deadline,
-                "{clock:?}, {flags:?}: {reason}"
-            );
-        }
-    }
-
-    /// Only a process with `CAP_WAKE_ALARM` can create these timers.
-    #[test]
-    fn only_the_alarm_on_the_wall_clock_is_a_wall_clock_deadline() {
-        let is_deadline = |clock| is_wall_clock_deadline(&format!("clockid: {clock}\nticks: 0\nsettime flags: 01\n"));
-        let clocks = [CLOCK_REALTIME_ALARM, nix::libc::CLOCK_BOOTTIME_ALARM];
-        assert_eq!(clocks.map(is_deadline), [true, false]);
     }
 }

@@ -13,24 +13,24 @@ use std::{
 
 use nix::{errno::Errno, libc};
 
-use crate::seccomp::Rule;
+use crate::seccomp::{self, Rule};
 
 /// The fsync of a directory that was opened with these flags covers the whole disk. They mean nothing else there.
 pub(super) const WHOLE_DISK: i32 = libc::O_APPEND | libc::O_SYNC;
 
 /// Returns the calls that [`forward`] needs to see.
 pub(crate) fn rules() -> Vec<Rule> {
-    vec![Rule(libc::SYS_sync, vec![]), Rule(libc::SYS_syncfs, vec![])]
+    vec![Rule::Call(libc::SYS_sync, vec![]), Rule::Call(libc::SYS_syncfs, vec![])]
 }
 
 /// Syncs the disk at `mount` if `call` asks for that. Fails with the error that the caller should get.
 pub(crate) fn forward(call: &libc::seccomp_notif, mount: &Path) -> nix::Result<()> {
     let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
     let argument = format!("/proc/{}/fd/{}", call.pid, call.data.args[0] as RawFd);
-    match call.data.nr.into() {
+    match seccomp::number(call) {
         // sync(2) cannot fail.
-        libc::SYS_sync => sync_disk(mount).or(Ok(())),
-        libc::SYS_syncfs if device(argument.as_ref()) == device(mount) => {
+        Some(libc::SYS_sync) => sync_disk(mount).or(Ok(())),
+        Some(libc::SYS_syncfs) if device(argument.as_ref()) == device(mount) => {
             sync_disk(mount).map_err(|error| error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
         }
         _ => Ok(()),

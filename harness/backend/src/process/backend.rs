@@ -556,7 +556,8 @@ impl MixedLinks for ProcessBackend {
 #[async_trait]
 impl Commands for ProcessBackend {
     async fn exec(&self, command: &ExecSpec) -> Result<String, BackendError> {
-        self.run_command(command).await
+        let process = self.clocks.share(&command.process);
+        self.run_command(&ExecSpec { process, ..*command }).await
     }
 
     async fn erase(&self, node: &NodeSpec) -> Result<(), BackendError> {

@@ -8,8 +8,6 @@ use firedrill_core::{base::virtual_time, history::HarnessKind};
 use super::offset::ClockOffset;
 use crate::prelude::*;
 
-/// A new process is inspected at each of this many checks, and then once in this many, because it may start another program.
-const INSPECTIONS: u32 = 5;
 /// Interval between two checks of a node's processes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -28,7 +26,8 @@ pub(super) async fn shift(fault: &FaultContext, offset: ClockOffset) -> Result<E
         .into())
 }
 
-/// Fails if a process of a target cannot see its node's clock offset, or has used the real time.
+/// Fails if a process of a target cannot see its node's clock offset, or has used the real time. The backend notices by itself each
+/// process that starts later.
 pub(super) async fn inspect(fault: &FaultContext) -> Result<(), BoxError> {
     for node in fault.targets() {
         let (backend, name) = (Arc::clone(&fault.nodes().backend), node.clone());
@@ -69,19 +68,11 @@ pub(super) enum Until {
 /// Checks that the targets of a clock fault see their offset.
 pub(super) struct Watch {
     fault: FaultContext,
-    nodes: BTreeMap<NodeName, NodeWatch>,
+    nodes: BTreeMap<NodeName, ClockWatch>,
     /// The nodes that are not known to have read their shifted clock, each with the error that prevented the last check.
     unread: BTreeMap<NodeName, Option<BackendError>>,
     /// Whether every process so far could see its clock offset.
     is_complete: bool,
-}
-
-/// What the checks of one node have seen so far.
-#[derive(Default)]
-struct NodeWatch {
-    clock: ClockWatch,
-    /// How many checks have seen each running process.
-    checks: BTreeMap<u32, u32>,
 }
 
 impl Watch {
@@ -92,6 +83,10 @@ impl Watch {
             unread: fault.targets().iter().map(|node| (node.clone(), None)).collect(),
             is_complete: true,
         }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
     }
 
     pub(super) fn all_have_read(&self) -> bool {
@@ -111,7 +106,7 @@ impl Watch {
                 if is_settled_by_read && !self.unread.contains_key(node) {
                     continue;
                 }
-                match check(backend, node, self.nodes.entry(node.clone()).or_default(), ended).await {
+                match check(backend, node, self.nodes.entry(node.clone()).or_default()).await {
                     Ok((was_read, unaffected)) => {
                         match was_read {
                             Some(true) => drop(self.unread.remove(node)),
@@ -161,26 +156,17 @@ impl Watch {
 async fn check(
     backend: &Arc<dyn Backend>,
     node: &str,
-    watch: &mut NodeWatch,
-    is_last: bool,
+    watch: &mut ClockWatch,
 ) -> Result<(Option<bool>, Option<String>), BackendError> {
     let (backend, node, mut moved) = (Arc::clone(backend), node.to_owned(), std::mem::take(watch));
     let check = move || {
         let mut look = || {
             let clocks = backend.wall_clocks()?;
-            let pids = match backend.pids()?.pids(&node) {
-                Err(BackendError::NotRunning { .. }) => return Ok((None, clocks.unaffected(&node, &[])?)),
-                pids => pids?,
+            let was_read = match backend.pids()?.pids(&node) {
+                Err(BackendError::NotRunning { .. }) => None,
+                pids => Some(clocks.was_read(&node, &pids?, &mut moved)?),
             };
-            // The last check takes each process for a new one, and so omits nothing.
-            moved.checks.retain(|pid, _| pids.contains(pid) && !is_last);
-            let is_due = |pid: &u32| {
-                let count = moved.checks.entry(*pid).or_default();
-                *count = count.saturating_add(1);
-                *count <= INSPECTIONS || count.is_multiple_of(INSPECTIONS)
-            };
-            let unaffected = clocks.unaffected(&node, &Vec::from_iter(pids.iter().copied().filter(is_due)))?;
-            Ok((Some(clocks.was_read(&node, &pids, &mut moved.clock)?), unaffected))
+            Ok((was_read, clocks.unaffected(&node, &[])?))
         };
         (look(), moved)
     };

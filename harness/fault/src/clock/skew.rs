@@ -60,12 +60,12 @@ impl Injector for Skew {
     }
 
     async fn heal(&mut self, fault: &FaultContext) -> Result<Evidence, HealError> {
-        let mut reads = None;
+        let (mut reads, mut is_complete) = (None, true);
         if let Some((stop, task)) = self.watch.take() {
             drop(stop);
             // If the task has panicked, no node is known to have read its clock.
             let watch = task.await.unwrap_or_else(|_| shift::Watch::new(fault));
-            reads = Some(watch.confirm_reads());
+            (reads, is_complete) = (Some(watch.confirm_reads()), watch.is_complete());
         }
         if let Ok(clocks) = fault.backend().wall_clocks() {
             for node in fault.targets() {
@@ -76,8 +76,8 @@ impl Injector for Skew {
         let Some(reads) = reads else {
             return Ok(Evidence::nothing_to_undo(at));
         };
-        // The node may have started another program since the injection.
-        if let Err(error) = shift::inspect(fault).await {
+        // The node may have used the real time since the last check.
+        if is_complete && let Err(error) = shift::inspect(fault).await {
             fault.record_inconclusive(&format!("was incomplete: {error}"));
         }
         Ok((at, format!("{reads}; offset removed")).into())

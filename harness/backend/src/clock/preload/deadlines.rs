@@ -4,15 +4,15 @@
 //! deadline. As on a real machine, a step back then lengthens a wait that has already begun, and a step forward shortens it.
 
 use core::{
-    ffi::{c_char, c_int, c_void},
-    mem::{offset_of, transmute},
+    ffi::{CStr, c_char, c_int, c_void},
+    mem::transmute,
     ptr,
-    sync::atomic::{AtomicPtr, AtomicU32, Ordering::SeqCst},
+    sync::atomic::{AtomicPtr, AtomicU32, AtomicUsize, Ordering::SeqCst},
 };
 
 use crate::{
-    CLOCK_REALTIME, FIREDRILL_SETTINGS, FIREDRILL_STATE, NANOS_PER_SECOND, SYS_CLOCK_NANOSLEEP, Timespec,
-    layout::DEADLINE_MARK, real_clock_gettime, setting, syscall,
+    CLOCK_REALTIME, CLOCK_TAI, FIREDRILL_SETTINGS, NANOS_PER_SECOND, Timespec, layout::DEADLINE_MARK,
+    real_clock_gettime, setting,
 };
 
 /// The longest part of a wait.
@@ -20,13 +20,14 @@ const PART_NS: i64 = 50_000_000;
 /// A deadline above this many seconds is on the wall clock. That is the year 1985, or 16 years on a monotonic clock. The value has to
 /// decide, because a condition variable does not tell its clock.
 const WALL_SECONDS_MIN: i64 = 500_000_000;
-const TIMER_ABSTIME: c_int = 1;
 const ETIMEDOUT: c_int = 110;
 /// `thrd_timedout` of C11.
 const THRD_TIMEDOUT: c_int = 4;
 
 /// Counts the signals to condition variables, by a hash of their addresses.
 static SIGNALS: [AtomicU32; 1021] = [const { AtomicU32::new(0) }; _];
+/// The position of the byte of a condition variable whose lowest bit shows that processes share the variable. It is 0 if unknown.
+static SHARED_FLAG: AtomicUsize = AtomicUsize::new(0);
 
 unsafe extern "C" {
     fn dlsym(library: isize, name: *const c_char) -> *mut c_void;
@@ -34,22 +35,29 @@ unsafe extern "C" {
     fn __errno_location() -> *const c_int;
 }
 
-/// A deadline whose address has the [`DEADLINE_MARK`].
+/// A value whose address has the [`DEADLINE_MARK`].
 #[repr(C, align(8))]
-struct Marked {
-    padding: u32,
-    deadline: Unaligned,
+struct Marked<T> {
+    padding: [u8; DEADLINE_MARK as usize],
+    value: Unaligned<T>,
 }
 
-#[repr(C, packed(4))]
-struct Unaligned(Timespec);
+#[repr(C, packed)]
+struct Unaligned<T>(T);
 
-const _: () = assert!(offset_of!(Marked, deadline) == DEADLINE_MARK as usize);
+/// Passes `call` a copy of `value` that the node's seccomp filter accepts.
+fn with_mark<T, R>(value: T, call: impl FnOnce(Deadline) -> R) -> R {
+    let marked = Marked {
+        padding: [0; _],
+        value: Unaligned(value),
+    };
+    call((&raw const marked.value).cast())
+}
 
 /// Waits until the shifted clock reaches `deadline`. `wait` takes a deadline on the real clock.
 ///
 /// Between two parts, the thread would miss a signal to its `condition` variable. After any such signal it therefore returns 0, which
-/// POSIX allows as a spurious wake-up.
+/// POSIX allows as a spurious wake-up. Signals from other processes are not counted, so it always does that for a shared variable.
 fn wait_until<R: Copy + Default>(
     deadline: Option<&Timespec>,
     condition: Option<usize>,
@@ -59,13 +67,7 @@ fn wait_until<R: Copy + Default>(
     let Some(&deadline) = deadline else {
         return wait(ptr::null());
     };
-    let wait_marked = |deadline| {
-        let marked = Marked {
-            padding: 0,
-            deadline: Unaligned(deadline),
-        };
-        wait((&raw const marked.deadline).cast())
-    };
+    let wait_marked = |deadline| with_mark(deadline, &wait);
     if deadline.seconds < WALL_SECONDS_MIN || !(0..NANOS_PER_SECOND).contains(&deadline.nanos) {
         return wait_marked(deadline);
     }
@@ -83,7 +85,7 @@ fn wait_until<R: Copy + Default>(
         if !has_timed_out(result) || real_now_ns() >= real_deadline() {
             return result;
         }
-        if signals() != signals_before {
+        if signals() != signals_before || condition.is_some_and(is_shared) {
             return R::default();
         }
     }
@@ -100,22 +102,40 @@ fn signals_to(condition: usize) -> &'static AtomicU32 {
     &SIGNALS[condition % SIGNALS.len()]
 }
 
+/// Sets [`SHARED_FLAG`] from an example, because the layout of a condition variable depends on the version of glibc.
+pub(super) fn find_shared_flag() {
+    /// A `pthread_condattr_t` with `PTHREAD_PROCESS_SHARED`.
+    const SHARED: c_int = 1;
+    let mut example = [0_u64; 6];
+    let init = real_function(&AtomicPtr::default(), "pthread_cond_init\0");
+    // SAFETY: this is the function's signature, and `example` has the size of a `pthread_cond_t`.
+    let init = unsafe { transmute::<*mut c_void, extern "C" fn(&mut [u64; 6], &c_int) -> c_int>(init) };
+    init(&mut example, &SHARED);
+    let position = example.iter().flat_map(|it| it.to_ne_bytes()).position(|it| it == 1);
+    SHARED_FLAG.store(position.unwrap_or(0), SeqCst);
+}
+
+fn is_shared(condition: usize) -> bool {
+    let position = SHARED_FLAG.load(SeqCst);
+    // SAFETY: the byte is part of the caller's condition variable.
+    position == 0 || unsafe { ((condition + position) as *const u8).read_volatile() } & 1 != 0
+}
+
 /// Returns the function `name` that this library hides. `name` ends in a zero byte.
 fn real_function(cache: &AtomicPtr<c_void>, name: &str) -> *mut c_void {
     const RTLD_NEXT: isize = -1;
     if cache.load(SeqCst).is_null() {
+        // SAFETY: all strings end in a zero byte.
+        let next = unsafe { dlsym(RTLD_NEXT, name.as_ptr().cast()) };
+        let in_version = |version: &CStr| unsafe { dlvsym(RTLD_NEXT, name.as_ptr().cast(), version.as_ptr()) };
         // Before glibc 2.36, dlsym returns the oldest version of these functions, which takes other types.
-        let version = match name.trim_end_matches('\0') {
-            "pthread_cond_signal" | "pthread_cond_broadcast" | "pthread_cond_timedwait" => Some(c"GLIBC_2.3.2"),
+        let newer = match name.trim_end_matches('\0') {
+            "pthread_cond_clockwait" => None,
             "timer_settime" => Some(c"GLIBC_2.3.3"),
-            _ => None,
+            name => name.starts_with("pthread_cond_").then_some(c"GLIBC_2.3.2"),
         };
-        // SAFETY: both strings end in a zero byte.
-        let found = match version {
-            Some(version) => unsafe { dlvsym(RTLD_NEXT, name.as_ptr().cast(), version.as_ptr()) },
-            None => unsafe { dlsym(RTLD_NEXT, name.as_ptr().cast()) },
-        };
-        cache.store(found, SeqCst);
+        let newer = newer.filter(|_| next == in_version(c"GLIBC_2.2.5"));
+        cache.store(newer.map_or(next, in_version), SeqCst);
     }
     cache.load(SeqCst)
 }
@@ -175,29 +195,21 @@ fn signal(condition: usize, real: extern "C" fn(usize) -> c_int) -> c_int {
     real(condition)
 }
 
-/// Records a timer that the kernel has just set to a time on the wall clock, because no step of the shifted clock can move it. `timer`
-/// points to its interval, which its first expiry follows.
-fn note_timer(result: c_int, flags: c_int, timer: Deadline) -> c_int {
-    let is_on_wall_clock = || read(timer.wrapping_add(1)).is_some_and(|it| it.seconds >= WALL_SECONDS_MIN);
-    if result == 0 && flags & TIMER_ABSTIME != 0 && is_on_wall_clock() {
-        FIREDRILL_STATE.has_timer.store(1, SeqCst);
-        // The process may exit before the harness has read that. An unmarked deadline tells the supervisor at once.
-        // SAFETY: without a deadline, the call only fails.
-        unsafe {
-            syscall(
-                SYS_CLOCK_NANOSLEEP,
-                [CLOCK_REALTIME as usize, TIMER_ABSTIME as usize, 0],
-            )
-        };
+/// Sets a timer, whose `setting` is an interval and the first expiry. No step of the shifted clock can move a timer, so the supervisor
+/// must see each one that may be on the wall clock.
+fn set_timer(setting: Deadline, set: impl FnOnce(Deadline) -> c_int) -> c_int {
+    // SAFETY: the caller of the replaced function vouches for the pointer.
+    match unsafe { setting.cast::<[Timespec; 2]>().as_ref() } {
+        Some(setting) if setting[1].seconds < WALL_SECONDS_MIN => with_mark(*setting, set),
+        _ => set(setting),
     }
-    result
 }
 
 replace! {
     fn timer_settime(timer: usize, flags: c_int, new: Deadline, old: usize) -> c_int =
-        |real| note_timer(real(timer, flags, new, old), flags, new);
+        |real| set_timer(new, |new| real(timer, flags, new, old));
     fn timerfd_settime(timer: c_int, flags: c_int, new: Deadline, old: usize) -> c_int =
-        |real| note_timer(real(timer, flags, new, old), flags, new);
+        |real| set_timer(new, |new| real(timer, flags, new, old));
 
     fn pthread_cond_signal(condition: usize) -> c_int = |real| signal(condition, real);
     fn pthread_cond_broadcast(condition: usize) -> c_int = |real| signal(condition, real);
@@ -233,8 +245,8 @@ replace! {
     fn mq_timedreceive(queue: c_int, data: usize, length: usize, priority: usize, at: Deadline) -> isize =
         |real| posix(at, |at| real(queue, data, length, priority, at));
 
-    fn clock_nanosleep(clock: c_int, flags: c_int, at: Deadline, left: usize) -> c_int = |real| match flags {
-        0 => real(clock, flags, at, left),
+    fn clock_nanosleep(clock: c_int, flags: c_int, at: Deadline, left: usize) -> c_int = |real| match (clock, flags) {
+        (CLOCK_TAI, _) | (_, 0) => real(clock, flags, at, left),
         _ => wait_until(read(at), None, |at| real(clock, flags, at, left), |it| it == 0),
     };
 }

@@ -35,6 +35,4 @@ pub(crate) struct State {
     pub(crate) version_read: AtomicU32,
     /// The `errno` with which the kernel refused to let the library change the vDSO, or else 0.
     pub(crate) error: AtomicU32,
-    /// 1 if the process has ever set a timer to a time on the wall clock, or else 0.
-    pub(crate) has_timer: AtomicU32,
 }

@@ -20,12 +20,12 @@ use layout::{CALL_MARK, JUMP_BYTES, Settings, State, VDSO_FUNCTIONS};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 const CLOCK_REALTIME: c_int = 0;
+const CLOCK_TAI: c_int = 11;
 /// `CLOCK_REALTIME`, `CLOCK_REALTIME_COARSE`, `CLOCK_REALTIME_ALARM` and `CLOCK_TAI`.
-const WALL_CLOCKS: [c_int; 4] = [CLOCK_REALTIME, 5, 8, 11];
+const WALL_CLOCKS: [c_int; 4] = [CLOCK_REALTIME, 5, 8, CLOCK_TAI];
 const SYS_MPROTECT: usize = 10;
 const SYS_TIME: usize = 201;
 const SYS_CLOCK_GETTIME: usize = 228;
-const SYS_CLOCK_NANOSLEEP: usize = 230;
 
 #[unsafe(no_mangle)]
 #[unsafe(link_section = ".rodata.settings")]
@@ -40,7 +40,6 @@ static FIREDRILL_SETTINGS: Settings = Settings {
 static FIREDRILL_STATE: State = State {
     version_read: AtomicU32::new(0),
     error: AtomicU32::new(0),
-    has_timer: AtomicU32::new(0),
 };
 
 #[used]
@@ -90,10 +89,12 @@ unsafe fn syscall(number: usize, [first, second, third]: [usize; 3]) -> isize {
     unsafe {
         asm!(
             "syscall",
+            // A mark that stayed in the register would also cover the program's next system call.
+            "xor edx, edx",
             inlateout("rax") number => result,
             in("rdi") first,
             in("rsi") second,
-            in("rdx") third,
+            inlateout("rdx") third => _,
             lateout("rcx") _,
             lateout("r11") _,
             options(nostack),
@@ -110,6 +111,7 @@ extern "C" fn start() {
         unsafe { syscall(SYS_TIME, [0; 3]) };
     }
     deadlines::find_real_functions();
+    deadlines::find_shared_flag();
 }
 
 /// Makes the clock functions of this process's copy of the vDSO jump to the ones below. Fails with an `errno`.

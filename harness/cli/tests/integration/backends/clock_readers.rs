@@ -54,11 +54,11 @@ pub(super) fn reader(how: &str) -> Box<dyn Fn() -> i64> {
     }
 }
 
-/// Makes one system call that uses the real time, as soon as the clock is ahead by half an hour.
+/// Makes one system call that uses the real time, as soon as the clock is ahead by half an hour. If `how` begins with `early_`, it
+/// makes the call at once.
 pub(super) fn use_real_time_once(how: &str) {
     let (later, soon) = (after(Duration::from_mins(30)), || after(Duration::from_millis(1)));
-    // This timer is set before the fault, and would fire during it.
-    while how != "early_timer" && soon().tv_sec < later.tv_sec {
+    while !how.starts_with("early_") && soon().tv_sec < later.tv_sec {
         std::thread::park_timeout(Duration::from_millis(20));
     }
     let (mut buffer, wall) = ([0_i64; 64], libc::CLOCK_REALTIME);
@@ -71,7 +71,9 @@ pub(super) fn use_real_time_once(how: &str) {
             "gettimeofday" => libc::syscall(libc::SYS_gettimeofday, buffer, 0),
             "ntp" => libc::ntp_gettime(buffer.cast()).into(),
             // Both return at once: the futex has another value, and the buffer holds a deadline in 1970.
-            "futex" => libc::syscall(libc::SYS_futex, buffer, futex_wait, 1, &raw const deadline, 0, -1),
+            "futex" | "early_futex" => {
+                libc::syscall(libc::SYS_futex, buffer, futex_wait, 1, &raw const deadline, 0, -1)
+            }
             "sleep" => libc::syscall(libc::SYS_clock_nanosleep, wall, libc::TIMER_ABSTIME, buffer, 0),
             "early_timer" => {
                 let (mut timer, mut once) = (zeroed(), zeroed::<libc::itimerspec>());
@@ -79,10 +81,42 @@ pub(super) fn use_real_time_once(how: &str) {
                 libc::timer_create(wall, null_mut(), &raw mut timer);
                 libc::timer_settime(timer, libc::TIMER_ABSTIME, &raw const once, null_mut()).into()
             }
-            "monotonic" => libc::syscall(libc::SYS_clock_gettime, libc::CLOCK_MONOTONIC, buffer),
+            "queue" => libc::syscall(libc::SYS_mq_timedreceive, -1, buffer, 8, 0, &raw const deadline),
+            "timerfd" => set_timerfd(wall, later),
+            #[cfg(target_arch = "x86_64")]
+            "inline" => {
+                // The registers stay as the library has left them.
+                std::arch::asm!(
+                    "call {read}", "mov eax, 228", "xor edi, edi", "mov rsi, r12", "syscall",
+                    read = in(reg) libc::clock_gettime,
+                    in("rdi") libc::CLOCK_MONOTONIC, in("rsi") buffer, in("r12") buffer, clobber_abi("C"),
+                );
+                0
+            }
+            "monotonic" => {
+                libc::syscall(libc::SYS_clock_gettime, libc::CLOCK_MONOTONIC, buffer);
+                set_timerfd(libc::CLOCK_MONOTONIC, later)
+            }
             _ => unreachable!("{how}"),
         }
     };
+}
+
+fn set_timerfd(clock: c_int, deadline: timespec) -> i64 {
+    // SAFETY: the struct consists of integers.
+    unsafe {
+        let once = libc::itimerspec {
+            it_value: deadline,
+            ..zeroed()
+        };
+        libc::timerfd_settime(
+            libc::timerfd_create(clock, 0),
+            libc::TFD_TIMER_ABSTIME,
+            &raw const once,
+            null_mut(),
+        )
+        .into()
+    }
 }
 
 /// Starts two threads for each of the [`WAITS`]. One waits for an hour. The other waits for 300 ms at a time, and logs a wait of over 1 s.
@@ -102,7 +136,9 @@ pub(super) fn wait_in_each_way() {
             }
         });
     }
-    std::thread::spawn(signal_between_two_parts_of_a_wait);
+    for is_shared in [false, true] {
+        std::thread::spawn(move || signal_between_two_parts_of_a_wait(is_shared));
+    }
 }
 
 fn after(delay: Duration) -> timespec {
@@ -130,20 +166,28 @@ fn wait_until(how: &str, deadline: timespec) {
     }
 }
 
-/// Signals a condition variable after holding its mutex for so long that the waiter has left the kernel's queue.
-fn signal_between_two_parts_of_a_wait() {
-    static mut CONDITION: libc::pthread_cond_t = libc::PTHREAD_COND_INITIALIZER;
-    static mut MUTEX: libc::pthread_mutex_t = libc::PTHREAD_MUTEX_INITIALIZER;
-    // SAFETY: only these functions use the two variables.
+/// Signals a condition variable after holding its mutex for so long that the waiter has left the kernel's queue. If the variable
+/// `is_shared`, the signal bypasses this process's library, as one from another process does.
+fn signal_between_two_parts_of_a_wait(is_shared: bool) {
+    type Signal = unsafe extern "C" fn(*mut libc::pthread_cond_t) -> c_int;
+    // SAFETY: only these functions use the two variables, which are never freed.
     unsafe {
-        libc::pthread_mutex_lock(&raw mut MUTEX);
-        std::thread::spawn(|| {
-            libc::pthread_mutex_lock(&raw mut MUTEX);
+        let condition = Box::into_raw(Box::new(libc::PTHREAD_COND_INITIALIZER));
+        let (mutex, mut attributes) = (Box::into_raw(Box::new(libc::PTHREAD_MUTEX_INITIALIZER)), zeroed());
+        libc::pthread_condattr_setpshared(&raw mut attributes, is_shared.into());
+        libc::pthread_cond_init(condition, &raw const attributes);
+        let real = libc::dlopen(c"libc.so.6".as_ptr(), libc::RTLD_NOW);
+        let library = if is_shared { real } else { libc::RTLD_DEFAULT };
+        let signal = transmute::<*mut c_void, Signal>(libc::dlsym(library, c"pthread_cond_signal".as_ptr()));
+        let addresses = (condition.expose_provenance(), mutex.expose_provenance());
+        libc::pthread_mutex_lock(mutex);
+        std::thread::spawn(move || {
+            libc::pthread_mutex_lock(addresses.1 as *mut _);
             std::thread::park_timeout(Duration::from_millis(300));
-            libc::pthread_cond_signal(&raw mut CONDITION);
-            libc::pthread_mutex_unlock(&raw mut MUTEX);
+            signal(addresses.0 as *mut _);
+            libc::pthread_mutex_unlock(addresses.1 as *mut _);
         });
-        let result = libc::pthread_cond_timedwait(&raw mut CONDITION, &raw mut MUTEX, &after(Duration::from_hours(9)));
+        let result = libc::pthread_cond_timedwait(condition, mutex, &after(Duration::from_hours(9)));
         print_line(&format!("signal: {result}"));
     }
 }

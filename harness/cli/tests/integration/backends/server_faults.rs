@@ -319,10 +319,14 @@ pub(super) fn one_system_call_for_the_real_time_is_inconclusive() {
     for (how, expected) in [
         ("clock_gettime", read),
         ("gettimeofday", read),
+        ("inline", read),
         ("ntp", "adjtimex or ntp_gettime"),
         ("futex", deadline),
         ("sleep", deadline),
+        ("queue", deadline),
+        ("timerfd", deadline),
         ("early_timer", deadline),
+        ("early_futex", deadline),
     ] {
         scenario(&format!("real-{how}"), skew_all("1s")).expect(5, &["the clock of n1 cannot be shifted", expected]);
     }
@@ -346,7 +350,19 @@ pub(super) fn wait_for_a_wall_clock_deadline_follows_each_step() {
             "{how}: {behind}"
         );
     }
-    assert!(behind.contains("signal: 0"), "{behind}");
+    assert_eq!(behind.matches("signal: 0").count(), 2, "{behind}");
+}
+
+pub(super) fn command_on_a_node_has_that_nodes_clock() {
+    let check = format!(
+        "[ $(date +%s) -gt {} ]",
+        clock_gettime(ClockId::CLOCK_REALTIME).unwrap().tv_sec() + 3000
+    );
+    let steps = json!([
+        { "at": "0s", "clock_jump": { "target": "all", "offset": "1h" } },
+        { "at": "1s", "exec": { "on": "all", "command": ["sh", "-c", check] } },
+    ]);
+    scenario("clock", steps).expect(0, &[]);
 }
 
 pub(super) fn copy_of_the_clock_library_is_inconclusive() {
