@@ -33,5 +33,5 @@ settle: { stable_for: 3s, timeout: 60s }
 drain_timeout: 30s
 # The driver asks each member at most this often, so faster polls would only take its processor time.
 status_interval: 100ms
-# A primary steps down after 10 s without a majority. Clock faults do not work on mongod 8.3.7.
+# A primary steps down after 10 s without a majority. mongod 8.3.7 gives the kernel its own wall-clock deadlines.
 fault_model: { longest: 18s, exclude: [clock_skew] }

@@ -79,5 +79,5 @@ load:
 steady_state: { for: 3s, timeout: 60s, require: ["put.success >= 99%", "put.p99 < 250ms"] }
 settle: { stable_for: 3s, timeout: 90s }
 drain_timeout: 30s
-# The leader's lock lasts 20 s. Only the synchronous standby accepts a switchover, and etcd's clock cannot be shifted.
-fault_model: { longest: 36s, exclude: [transfer_leader, clock_skew] }
+# The leader's lock lasts 20 s. Only the synchronous standby accepts a switchover.
+fault_model: { longest: 36s, exclude: [transfer_leader] }
