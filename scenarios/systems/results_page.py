@@ -28,8 +28,7 @@ ends when success and latency are back at the baseline. The longest gap is `wors
 had no success. Times and losses leave out inconclusive runs.
 
 A run that the host disturbed [may be repeated](../experiments.md#runs-that-are-repeated). A row says how many inconclusive runs
-were repeated, and how many of its runs still had a slow host. The times of those runs may be too long. So may those of an outage with
-a single run, which is from a slower build on a busy host.
+were repeated, and how many of its runs still had a slow host. The times of those runs may be too long.
 """
 SECTIONS = {
     "faults": """Single faults
