@@ -201,6 +201,7 @@ pub(crate) fn tests() -> Vec<Test> {
         clock_fault_that_the_server_does_not_see_is_inconclusive,
         every_way_to_the_clock_functions_sees_the_offset,
         one_system_call_for_the_real_time_is_inconclusive,
+        static_program_is_refused,
         command_on_a_node_has_that_nodes_clock,
         wait_for_a_wall_clock_deadline_follows_each_step,
         process_without_its_main_thread_is_inspected_too,

@@ -404,6 +404,20 @@ pub(super) fn go_program_sees_the_offset() {
     assert!(years.clone().max().unwrap() - years.min().unwrap() >= 9, "{log}");
 }
 
+pub(super) fn static_program_is_refused() {
+    let bench = Bench::new();
+    let (path, mut bytes) = (bench.path("static"), fs::read("/bin/sh").unwrap());
+    // Sets the number of program headers to 0, which removes the interpreter.
+    bytes[56..58].fill(0);
+    fs::copy("/bin/sh", &path)
+        .and_then(|_| fs::write(&path, bytes))
+        .unwrap();
+    for command in [json!([path]), json!(["sh", "-c", format!("exec {}", path.display())])] {
+        let scenario = Scenario::new(skew_all("1s")).system(json!({ "command": command }));
+        scenario.expect(4, &["is statically linked"]);
+    }
+}
+
 pub(super) fn unsupported_faults_are_refused_by_name() {
     let full = Scenario::new(json!([{ "at": "0s", "disk_full": { "target": "all" } }]));
     full.expect(4, &["`1-disk_full` needs fuse_disk", "`disk: volatile`"]);
