@@ -10,7 +10,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::libc::{self, c_long, seccomp_notif};
+use nix::{
+    errno::Errno,
+    libc::{self, c_long, seccomp_notif},
+};
 
 use super::{
     LIBRARY_VARIABLE,
@@ -53,6 +56,7 @@ impl RealTimeGuard {
     pub(crate) fn rules() -> Vec<Rule> {
         use Rule::Call;
         let mut rules = vec![Rule::Any32BitCall, Call(SYS_ARCH_PRCTL, vec![Is(0, ARCH_SET_FS)])];
+        rules.push(Call(libc::SYS_io_uring_setup, vec![]));
         let reads = [
             libc::SYS_gettimeofday,
             SYS_TIME,
@@ -120,10 +124,18 @@ impl RealTimeGuard {
         }
     }
 
-    /// Reports `call` if it uses the real time.
-    pub(crate) fn check(&self, call: &seccomp_notif) {
+    /// Reports `call` if it uses the real time. Fails with the error that the caller should get.
+    pub(crate) fn check(&self, call: &seccomp_notif) -> nix::Result<()> {
+        // No filter can see the deadlines in a ring. Programs expect this error, because container engines disable io_uring too.
+        if seccomp::number(call) == Some(libc::SYS_io_uring_setup) {
+            let _ = writeln!(
+                io::stderr(),
+                "firedrill: io_uring is disabled, because the scenario has a clock fault"
+            );
+            return Err(Errno::ENOSYS);
+        }
         let Some(problem) = self.problem(call).filter(|_| !report_file(&self.0.path).exists()) else {
-            return;
+            return Ok(());
         };
         let program = crate::procfs::process(call.pid).and_then(|it| it.exe().ok());
         let program = program.map_or("a process".to_owned(), |it| format!("`{}`", it.display()));
@@ -132,6 +144,7 @@ impl RealTimeGuard {
             eprintln!("firedrill: {program} {problem}, and that cannot be recorded: {error}");
             std::process::exit(1);
         }
+        Ok(())
     }
 
     /// Reports that the node runs without the guard.

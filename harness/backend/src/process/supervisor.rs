@@ -150,7 +150,7 @@ fn start(channel: &Channel, launch: &Launch) -> io::Result<Pid> {
     }
     if let Some(listener) = listeners.pop() {
         let handle = move |call: &_| {
-            guard.iter().for_each(|guard| guard.check(call));
+            guard.iter().try_for_each(|guard| guard.check(call))?;
             disk.iter().try_for_each(|mount| syncfs::forward(call, mount.as_ref()))
         };
         std::thread::Builder::new().spawn(move || seccomp::serve(&listener.into(), handle))?;

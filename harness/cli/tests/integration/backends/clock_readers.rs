@@ -93,7 +93,9 @@ pub(super) fn use_real_time_once(how: &str) {
                 );
                 0
             }
-            "monotonic" => {
+            "harmless" => {
+                let ring = libc::syscall(libc::SYS_io_uring_setup, 1, buffer);
+                print_line(&format!("io_uring: {:?}", nix::errno::Errno::result(ring)));
                 libc::syscall(libc::SYS_clock_gettime, libc::CLOCK_MONOTONIC, buffer);
                 set_timerfd(libc::CLOCK_MONOTONIC, later)
             }

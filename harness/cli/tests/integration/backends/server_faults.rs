@@ -330,7 +330,8 @@ pub(super) fn one_system_call_for_the_real_time_is_inconclusive() {
     ] {
         scenario(&format!("real-{how}"), skew_all("1s")).expect(5, &["the clock of n1 cannot be shifted", expected]);
     }
-    scenario("real-monotonic", skew_all("1s")).expect(0, &[]);
+    let log = scenario("real-harmless", skew_all("1s")).expect(0, &[]).log("n1");
+    assert!(log.contains("io_uring: Err(ENOSYS)"), "{log}");
 }
 
 pub(super) fn wait_for_a_wall_clock_deadline_follows_each_step() {
